@@ -1,225 +1,205 @@
-//! Formats benchmark results as progress lines and as a Markdown table.
+//! The tables and charts of `docs/reference/benchmarks.md`.
 
-use crate::plan::{Metric, ROWS, RatioTarget, ResultRow};
-use crate::store::Engine;
-use crate::work::WorkloadResult;
-use anyhow::{Context as _, Result};
-use serde::{Deserialize, Serialize};
+use crate::chart::BarChart;
+use crate::cluster::BenchCluster;
+use crate::load::{LoadResult, generator};
+use crate::stats::{Measurements, table_header, thousands};
+use crate::system;
+use anyhow::{Context, Result};
+use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+use xtask::build;
+use xtask::process::{absolute, root};
 
-/// One measurement, stored as a line of the JSON results file.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ResultLine {
-    pub workload: String,
-    pub value: usize,
-    pub engine: Engine,
-    pub repeat: u32,
-    pub keys: u64,
-    pub threads: usize,
-    /// The error message if the measurement failed.
-    pub error: Option<String>,
-    pub outcome: Option<WorkloadResult>,
+const KEYS: u32 = 20_000;
+
+/// Numbers of clients, and of requests in flight per client.
+const CONCURRENCY: [(u32, u32); 5] = [(1, 1), (16, 1), (64, 1), (256, 1), (50, 16)];
+/// The concurrency at which conflict modes and consistency levels are compared.
+const DEFAULT_CONCURRENCY: (u32, u32) = (64, 1);
+const DEFAULT_MODE: (&str, &str) = ("siblings", "QUORUM");
+/// Conflict modes and consistency levels.
+const MODES: [(&str, &str); 6] = [
+    ("siblings", "ONE"),
+    DEFAULT_MODE,
+    ("siblings", "ALL"),
+    ("last_write_wins", "ONE"),
+    ("last_write_wins", "QUORUM"),
+    ("last_write_wins", "ALL"),
+];
+
+/// Measure throughput, latency and start-up time, and update docs/reference/benchmarks.md and its charts (about 3 minutes)
+#[derive(clap::Args)]
+pub struct ReportBench {
+    /// Duration of each measurement
+    #[arg(long, default_value_t = 2.0)]
+    seconds: f64,
+    /// Number of rounds, each on a new cluster; medians are reported
+    #[arg(long, default_value_t = 3)]
+    runs: u32,
+    /// Directory with reference/benchmarks.md and pictures/ [default: docs]
+    #[arg(long, value_name = "DIR", value_parser = absolute)]
+    docs: Option<PathBuf>,
 }
 
-const BEGIN: &str = "<!-- engine table: begin -->";
-const END: &str = "<!-- engine table: end -->";
+/// A concurrency and a mode.
+type ReportCase = ((u32, u32), (&'static str, &'static str));
 
-/// Median, minimum and maximum of a measurement over all repeats.
-struct Figure {
-    median: f64,
-    low: f64,
-    high: f64,
-    p99: f64,
-    cpu: f64,
-    ext_cpu: f64,
+/// The measurements of one operation in one case.
+#[derive(Default)]
+struct OperationStats {
+    rate: Measurements,
+    p50_ms: Measurements,
+    p99_ms: Measurements,
 }
 
-/// Formats one measurement as a progress line.
-pub fn progress(line: &ResultLine) -> String {
-    let head = format!("{:<12} {:>4} {:<14} #{}", line.workload, line.value, line.engine.name(), line.repeat);
-    let Some(outcome) = &line.outcome else {
-        return format!("{head} FAILED: {}", line.error.as_deref().unwrap_or_default());
-    };
-    let (u, p) = (&outcome.usage, &outcome.latencies);
-    let mut text = format!(
-        "{head} {:>9}/s {:>6.2} s, settled {:>6.2} s, p50 {:.1} p99 {:.1} p999 {:.1} us, {:.2} us CPU/op, {:.0} MiB, ext {:.0} %",
-        thousands(outcome.operations as f64 / u.seconds),
-        u.seconds,
-        outcome.settled.seconds,
-        p.p50,
-        p.p99,
-        p.p999,
-        metric_cpu(outcome),
-        outcome.peak_memory as f64 / f64::from(1 << 20),
-        u.ext_cpu,
-    );
-    if outcome.user_written > 0 {
-        let _ = write!(text, ", WA {:.2}", outcome.settled.written as f64 / outcome.user_written as f64);
+/// The measurements of put and of get for each case.
+type ReportResults = BTreeMap<ReportCase, [OperationStats; 2]>;
+
+impl ReportBench {
+    /// Runs the benchmark and writes the documents.
+    pub(crate) fn run(&self, work: &Path) -> Result<()> {
+        let docs = self.docs.clone().unwrap_or_else(|| root().join("docs"));
+        let page = docs.join("reference/benchmarks.md");
+        // Fail now rather than after the measurements.
+        page_with_report(page.clone(), "report", "")?;
+        let (results, startup) = self.measure(&build::release()?, work)?;
+        let report = self.markdown(&results, &startup)?;
+        println!("{report}");
+        fs::create_dir_all(docs.join("pictures"))?;
+        fs::write(docs.join("pictures/bench-throughput.svg"), throughput_chart(&results).to_svg()?)?;
+        fs::write(docs.join("pictures/bench-latency.svg"), latency_chart(&results).to_svg()?)?;
+        let (page, text) = page_with_report(page, "report", &report)?;
+        Ok(fs::write(page, text)?)
     }
-    if outcome.user_present > 0 {
-        let space = |(all, log): (u64, u64)| (all - log) as f64 / outcome.user_present as f64;
-        let _ = write!(text, ", space {:.2}", space((outcome.space, outcome.log)));
-        if let Some(compacted) = outcome.compacted {
-            let _ = write!(text, " compacted {:.2}", space(compacted));
-        }
-    }
-    if u.disk_read > 0 && outcome.operations > 0 {
-        let _ = write!(text, ", {:.1} KiB read/op", u.disk_read as f64 / 1024.0 / outcome.operations as f64);
-    }
-    text
-}
 
-fn metric(outcome: &WorkloadResult, metric: Metric) -> f64 {
-    let operations = outcome.operations as f64;
-    match metric {
-        Metric::Rate => operations / outcome.usage.seconds,
-        Metric::Sustained => operations / outcome.settled.seconds,
-        Metric::Seconds => outcome.usage.seconds,
-        Metric::WriteAmplification => outcome.settled.written as f64 / outcome.user_written as f64,
-        Metric::Space => {
-            let (all, log) = outcome.compacted.unwrap_or((outcome.space, outcome.log));
-            (all - log) as f64 / outcome.user_present as f64
-        }
-        Metric::Memory => outcome.peak_memory as f64 / f64::from(1 << 20),
-    }
-}
-
-fn metric_cpu(outcome: &WorkloadResult) -> f64 {
-    outcome.settled.cpu_seconds * 1e6 / (outcome.operations as f64).max(1.0)
-}
-
-fn figure(lines: &[ResultLine], row: &ResultRow, engine: Engine) -> Option<Figure> {
-    let workload = if engine.is_dunlin() { row.workload } else { row.against };
-    let outcomes: Vec<&WorkloadResult> = lines
-        .iter()
-        .filter(|l| l.workload == workload && l.value == row.value && l.engine == engine)
-        .filter_map(|l| l.outcome.as_ref())
-        .collect();
-    let sorted = |of: &dyn Fn(&WorkloadResult) -> f64| {
-        let mut all: Vec<f64> = outcomes.iter().map(|o| of(o)).collect();
-        all.sort_by(f64::total_cmp);
-        all
-    };
-    let median = |all: &[f64]| match all.len() {
-        0 => f64::NAN,
-        n if n % 2 == 1 => all[n / 2],
-        n => (all[n / 2 - 1] + all[n / 2]) / 2.0,
-    };
-    let all = sorted(&|o| metric(o, row.metric));
-    Some(Figure {
-        low: *all.first()?,
-        high: *all.last()?,
-        median: median(&all),
-        p99: median(&sorted(&|o| o.latencies.p99)),
-        cpu: median(&sorted(&metric_cpu)),
-        ext_cpu: median(&sorted(&|o| o.usage.ext_cpu)),
-    })
-}
-
-fn thousands(rate: f64) -> String {
-    match rate {
-        r if r >= 999_500.0 => format!("{:.2}M", r / 1e6),
-        r if r >= 10_000.0 => format!("{:.0}k", r / 1e3),
-        r if r >= 1_000.0 => format!("{:.1}k", r / 1e3),
-        r => format!("{r:.0}"),
-    }
-}
-
-fn show(value: f64, metric: Metric) -> String {
-    match metric {
-        Metric::Rate | Metric::Sustained => thousands(value),
-        Metric::Seconds => format!("{value:.2} s"),
-        Metric::WriteAmplification | Metric::Space => format!("{value:.2}"),
-        Metric::Memory => format!("{value:.0} MiB"),
-    }
-}
-
-fn cell(figure: Option<&Figure>, metric: Metric) -> String {
-    let Some(f) = figure else { return "–".to_owned() };
-    if f.low == f.high {
-        return show(f.median, metric);
-    }
-    format!("{} [{}–{}]", show(f.median, metric), show(f.low, metric), show(f.high, metric))
-}
-
-/// Returns the Markdown results table, omitting rows without measurements.
-pub fn table(lines: &[ResultLine]) -> String {
-    let mut text = String::from(
-        "| workload | Dunlin, bare | Dunlin, replica | RocksDB | fjall | LMDB | bare ÷ best | replica ÷ best | target | p99 µs, bare / best | CPU µs/op, bare / best | others' CPU |\n\
-         |---|---|---|---|---|---|---|---|---|---|---|---|\n",
-    );
-    for row in ROWS {
-        let of = |engine| figure(lines, row, engine);
-        let (bare, replica) = (of(Engine::DunlinBare), of(Engine::DunlinReplica));
-        let (rocks, fjall, lmdb) = (of(Engine::Rocksdb), of(Engine::Fjall), of(Engine::Lmdb));
-        let lmdb =
-            lmdb.filter(|_| matches!(row.workload, "read" | "read-2" | "scan") && row.metric == Metric::Rate);
-        let rocks = better(row.metric, rocks, of(Engine::RocksdbDirect));
-        if [&bare, &replica, &rocks, &fjall].iter().all(|f| f.is_none()) {
-            continue;
-        }
-        let cells =
-            [&bare, &replica, &rocks, &fjall, &lmdb].map(|f| cell(f.as_ref(), row.metric)).join(" | ");
-        let ext =
-            [&bare, &replica, &rocks, &fjall].into_iter().flatten().map(|f| f.ext_cpu).fold(0.0, f64::max);
-        let best = match row.target {
-            RatioTarget::OfRocks(_) => rocks,
-            _ => better(row.metric, rocks, fjall),
-        };
-        let ratio = |mine: &Option<Figure>| {
-            let (mine, best) = (mine.as_ref()?, best.as_ref()?);
-            let seconds = row.metric == Metric::Seconds;
-            Some(if seconds { best.median / mine.median } else { mine.median / best.median })
-        };
-        let show_ratio = |r: Option<f64>| r.map_or("–".to_owned(), |r| format!("{r:.2}"));
-        let (target, met) = match row.target {
-            RatioTarget::AtLeast(t) => (format!("≥ {t}"), ratio(&bare).map(|r| r >= t)),
-            RatioTarget::AtMost(t) | RatioTarget::OfRocks(t) => {
-                (format!("≤ {t}"), ratio(&bare).map(|r| r <= t))
+    fn measure(&self, bin: &Path, work: &Path) -> Result<(ReportResults, Measurements)> {
+        let cases = CONCURRENCY.map(|concurrency| (concurrency, DEFAULT_MODE));
+        let cases = cases.into_iter().chain(MODES.map(|mode| (DEFAULT_CONCURRENCY, mode)));
+        let mut results: ReportResults = cases.map(|case| (case, Default::default())).collect();
+        let mut startup = Measurements::default();
+        for round in 1..=self.runs {
+            eprintln!("round {round} of {}", self.runs);
+            let start = Instant::now();
+            let cluster = BenchCluster::start(bin, work, 3)?;
+            startup.push(start.elapsed().as_secs_f64());
+            for (((clients, pipeline), (conflicts, level)), operations) in &mut results {
+                for ((mix, histogram), stats) in [("put", "writes"), ("get", "reads")].iter().zip(operations)
+                {
+                    let options = format!(
+                        "--mix {mix} --clients {clients} --pipeline {pipeline} --conflicts {conflicts} \
+                         --consistency {level} --keys {KEYS} --seconds {}",
+                        self.seconds
+                    );
+                    let result = LoadResult::measure(&mut generator(bin, &cluster.hosts(3), &options))?;
+                    stats.rate.push(result.rate);
+                    stats.p50_ms.push(result.latency_ms(histogram, "p50")?);
+                    stats.p99_ms.push(result.latency_ms(histogram, "p99")?);
+                }
             }
-        };
-        let verdict = match met {
-            Some(true) => " ✓",
-            Some(false) => " ✗",
-            None => "",
-        };
-        let timed = matches!(row.metric, Metric::Rate | Metric::Sustained);
-        let pair = |of: &dyn Fn(&Figure) -> f64| match (&bare, &best) {
-            (Some(a), Some(b)) if timed => format!("{:.3} / {:.3}", of(a), of(b)),
-            _ => "–".to_owned(),
-        };
-        let _ = writeln!(
-            text,
-            "| {} | {cells} | {} | {} | {target}{verdict} | {} | {} | {ext:.0} % |",
-            row.label,
-            show_ratio(ratio(&bare)),
-            show_ratio(ratio(&replica)),
-            pair(&|f| (f.p99 * 100.0).round() / 100.0),
-            pair(&|f| (f.cpu * 100.0).round() / 100.0),
-        );
-    }
-    text
-}
-
-fn better(metric: Metric, a: Option<Figure>, b: Option<Figure>) -> Option<Figure> {
-    match (a, b) {
-        (Some(a), Some(b)) => {
-            let higher = matches!(metric, Metric::Rate | Metric::Sustained);
-            Some(if (a.median >= b.median) == higher { a } else { b })
+            cluster.remove()?;
         }
-        (a, b) => a.or(b),
+        Ok((results, startup))
+    }
+
+    fn markdown(&self, results: &ReportResults, startup: &Measurements) -> Result<String> {
+        const COLUMNS: &str = "put/s | put p50 (ms) | put p99 (ms) | get/s | get p50 (ms) | get p99 (ms)";
+        let cells = |case: ReportCase| {
+            let operation = |stats: &OperationStats| {
+                let (p50, p99) = (stats.p50_ms.median(), stats.p99_ms.median());
+                format!("{} | {p50:.2} | {p99:.2}", thousands(stats.rate.median()))
+            };
+            results[&case].each_ref().map(operation).join(" | ")
+        };
+        let mut text = format!("Machine: {}.\n", system::machine());
+        writeln!(
+            text,
+            "Three nodes and the load generator share this machine. Replication factor 3, fsync before each"
+        )?;
+        writeln!(text, "acknowledgement, {} keys, 100-byte values.", thousands(KEYS.into()))?;
+        writeln!(text, "Each figure is the median of {} runs of {} s.\n", self.runs, self.seconds)?;
+        writeln!(text, "![Throughput by number of clients](../pictures/bench-throughput.svg)\n")?;
+        writeln!(text, "![Latency by number of clients](../pictures/bench-latency.svg)\n")?;
+        writeln!(text, "{}", table_header(&format!("`siblings` at QUORUM | {COLUMNS}")))?;
+        for concurrency in CONCURRENCY {
+            writeln!(text, "| {} | {} |", label(concurrency), cells((concurrency, DEFAULT_MODE)))?;
+        }
+        writeln!(text, "\n{}", table_header(&format!("{} | {COLUMNS}", label(DEFAULT_CONCURRENCY))))?;
+        for mode @ (conflicts, level) in MODES {
+            writeln!(text, "| `{conflicts}` at {level} | {} |", cells((DEFAULT_CONCURRENCY, mode)))?;
+        }
+        writeln!(
+            text,
+            "\nA new three-node cluster (`dunlin local`) is `ready` after {:.2} s.",
+            startup.median()
+        )?;
+        Ok(text)
     }
 }
 
-/// Replaces the text between the marker comments of a Markdown file with `table`.
-///
-/// # Errors
-///
-/// Fails if the file cannot be read or written, or lacks a marker.
-pub fn write_page(page: &Path, table: &str) -> Result<()> {
-    let text = std::fs::read_to_string(page)?;
-    let (head, rest) = text.split_once(BEGIN).context("the page has no begin marker for the table")?;
-    let (_, tail) = rest.split_once(END).context("the page has no end marker for the table")?;
-    Ok(std::fs::write(page, format!("{head}{BEGIN}\n\n{table}\n{END}{tail}"))?)
+fn label(concurrency: (u32, u32)) -> String {
+    match concurrency {
+        (1, 1) => "1 client".to_owned(),
+        (clients, 1) => format!("{clients} clients"),
+        (clients, pipeline) => format!("{clients} clients, {pipeline} pipelined"),
+    }
+}
+
+fn throughput_chart(results: &ReportResults) -> BarChart<'static> {
+    let rates =
+        |concurrency| results[&(concurrency, DEFAULT_MODE)].iter().map(|stats| stats.rate.median()).collect();
+    BarChart {
+        title: "Requests per second at QUORUM, three nodes on one machine",
+        series: &["put", "get"],
+        groups: CONCURRENCY.map(|concurrency| (label(concurrency), rates(concurrency))).into(),
+        format: thousands,
+        scales_each_group: false,
+    }
+}
+
+fn latency_chart(results: &ReportResults) -> BarChart<'static> {
+    let latencies = |concurrency| {
+        let [put, get] = &results[&(concurrency, DEFAULT_MODE)];
+        [&put.p50_ms, &get.p50_ms, &put.p99_ms, &get.p99_ms].map(Measurements::median).into()
+    };
+    // The latency of pipelined requests is mostly queueing, and would dwarf the other bars.
+    let unpipelined = CONCURRENCY.into_iter().filter(|&(_, pipeline)| pipeline == 1);
+    BarChart {
+        title: "Latency in milliseconds at QUORUM, three nodes on one machine",
+        series: &["put p50", "get p50", "put p99", "get p99"],
+        groups: unpipelined.map(|concurrency| (label(concurrency), latencies(concurrency))).collect(),
+        format: |milliseconds| format!("{milliseconds:.2}"),
+        scales_each_group: false,
+    }
+}
+
+/// Reads a page, and returns its path and its text with a new report of the benchmark `name`.
+pub(super) fn page_with_report(path: PathBuf, name: &str, report: &str) -> Result<(PathBuf, String)> {
+    let context = || format!("cannot update {}", path.display());
+    let old = fs::read_to_string(&path).with_context(context)?;
+    let new = replace_report(&old, name, report).with_context(context)?;
+    Ok((path, new))
+}
+
+/// Replaces the text between the two markers of the benchmark `name`.
+fn replace_report(page: &str, name: &str, report: &str) -> Result<String> {
+    let (begin, end) = (format!("<!-- bench {name} -->"), format!("<!-- /bench {name} -->"));
+    let parts = page.split_once(&begin).and_then(|(before, rest)| Some((before, rest.split_once(&end)?.1)));
+    let (before, after) = parts.with_context(|| format!("the page needs {begin} and {end}"))?;
+    Ok(format!("{before}{begin}\n\n{report}\n{end}{after}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_text_between_the_markers_is_replaced() {
+        let page = |report| format!("intro\n<!-- bench a -->\n\n{report}\n<!-- /bench a -->\nrest\n");
+        assert_eq!(replace_report(&page("old"), "a", "new").unwrap(), page("new"));
+        assert!(replace_report("no markers", "a", "new").is_err());
+    }
 }

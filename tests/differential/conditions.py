@@ -40,7 +40,7 @@ class ConditionGenerator(Generator):
             )
         if self.chance({"list": 0.4, "map": 0.4, "user": 0.5, "set": 0.02}.get(kind, 0)):
             (target, values), parts = self.element(column), column.type.parts
-            # Cassandra compares a map's value as if it were a key: see findings/cassandra-map-condition.sh.
+            # Cassandra compares a map's value as if it were a key: see tests/findings/cassandra-map-condition.sh.
             is_ordered = kind != "map" or parts[0] == parts[1]
             if is_ordered or parts[0] in ("text", "ascii", "blob", "inet") and isinstance(parts[1], str):
                 return f"{target} {self.comparison(values, is_ordered)}"

@@ -154,7 +154,7 @@ class Generator:
             columns = rest[: self.rng.randint(1, len(rest)) if as_tuple else 1]
             lengths.add(len(columns))
             relations.append(self.relation(columns, operator + "=" * self.chance(0.5), as_tuple))
-        # Cassandra may get such a range wrong: see findings/cassandra-in-duplicates.sh.
+        # Cassandra may get such a range wrong: see tests/findings/cassandra-in-duplicates.sh.
         return relations[:-1] if len(lengths) > 1 and " IN " in "".join(relations) else relations
 
     def like(self, column):
@@ -184,7 +184,7 @@ class Generator:
         """Returns conditions on any columns, mostly on those that `relations` do not restrict."""
         free = [column for column in self.table.columns if column.name not in " ".join(relations) or self.chance(0.05)]
         columns = self.rng.sample(free, min(len(free), self.rng.choice([1, 1, 1, 2, 3])))
-        # In a named partition, Cassandra matches removed elements: see findings/cassandra-static-contains.sh.
+        # In a named partition, Cassandra matches removed elements: see tests/findings/cassandra-static-contains.sh.
         if not is_scan or set(columns) & set(self.table.partition_key):
             columns = [column for column in columns if not (column.is_multi_cell and column in self.table.statics)]
         return [self.filter(column) for column in columns + columns[: self.chance(0.15)]]
@@ -195,7 +195,7 @@ class Generator:
             relations.remove(self.rng.choice(relations))
         elif self.chance(0.02):
             relations.append(self.relation([self.rng.choice(self.table.columns)], self.rng.choice(["=", ">", "IN"])))
-        # Beside a named key, Cassandra lets two bounds wrap around (findings/cassandra-token-wrap.sh).
+        # Beside a named key, Cassandra lets two bounds wrap around (tests/findings/cassandra-token-wrap.sh).
         bounds = [relation for relation in relations if relation.startswith("token(")]
         if len(bounds) == 2 and any(relation.startswith(self.table.partition_key[0].name) for relation in relations):
             relations.remove(bounds[0])
@@ -229,7 +229,7 @@ class Generator:
 
     def target(self, least):
         """Returns the key columns and the value columns of a write."""
-        # No older cell may outlive an INSERT: see findings/cassandra-expired-insert.sh.
+        # No older cell may outlive an INSERT: see tests/findings/cassandra-expired-insert.sh.
         columns = (
             self.table.value_columns if self.expires_soon and least == 0 else self.some(self.table.value_columns, least)
         )
@@ -330,7 +330,8 @@ class Generator:
             items = ", ".join(
                 selector(self.rng, table, self.is_stamped, self.term) for _ in range(self.rng.randint(1, 4))
             )
-            # Unless it reads the whole column, Cassandra can omit elements: see findings/cassandra-two-selections.sh.
+            # Unless it reads the whole column, Cassandra can omit elements: see
+            # tests/findings/cassandra-two-selections.sh.
             items += "".join(
                 f", {column.name}"
                 for column in table.columns

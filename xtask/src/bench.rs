@@ -1,4 +1,4 @@
-//! Runs the benchmarks. They are the separate package `xtask/bench`, so that other tasks do not wait for its build.
+//! Runs the benchmarks. They are a separate package in `bench/`, so that other tasks do not wait for their build.
 
 use crate::build::cargo;
 use anyhow::{Context, Result};

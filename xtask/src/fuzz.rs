@@ -17,7 +17,7 @@ const COVERAGE_FLAGS: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-cove
 /// Options of `cargo xtask fuzz`.
 #[derive(clap::Args)]
 pub struct FuzzArgs {
-    /// Targets to run [default: all in fuzz/fuzz_targets]
+    /// Targets to run [default: all in tests/fuzz/fuzz_targets]
     targets: Vec<String>,
     /// Duration per target
     #[arg(long, default_value_t = 300)]
@@ -28,7 +28,7 @@ pub struct FuzzArgs {
     /// Number of targets that run at a time [default: the number of cores]
     #[arg(long)]
     jobs: Option<NonZero<usize>>,
-    /// Add a minimal set of the inputs that reach new code to fuzz/corpus
+    /// Add a minimal set of the inputs that reach new code to tests/fuzz/corpus
     #[arg(long)]
     keep: bool,
 }
@@ -36,7 +36,7 @@ pub struct FuzzArgs {
 /// Builds and runs the targets, and prints a table. Fails at the end if any target failed.
 pub(crate) fn run(args: &FuzzArgs) -> Result<()> {
     require(&[("c++", "a C++ compiler, such as the Debian package g++")])?;
-    let (fuzz, host) = (root().join("fuzz"), host_target()?);
+    let (fuzz, host) = (root().join("tests/fuzz"), host_target()?);
     let targets = if args.targets.is_empty() { all_targets(&fuzz)? } else { args.targets.clone() };
     // Fuzz the versions of the dependencies that the product has.
     fs::copy(root().join("Cargo.lock"), fuzz.join("Cargo.lock"))?;

@@ -1,4 +1,4 @@
-//! The code that the development tasks share with the benchmarks in `xtask/bench`.
+//! The code that the development tasks share with the benchmarks in `bench/`.
 
 #![allow(clippy::disallowed_methods, reason = "the tasks use real processes, files and time")]
 

@@ -8,7 +8,6 @@ use scylla::client::PoolSize;
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;
 use scylla::frame::response::result::{ColumnSpec, ColumnType, NativeType};
-use scylla::policies::host_filter::DcHostFilter;
 use scylla::response::PagingState;
 use scylla::statement::Consistency;
 use scylla::statement::batch::{Batch, BatchType};
@@ -32,9 +31,6 @@ struct Args {
     /// Address of one node; the driver discovers the others.
     #[arg(long)]
     host: String,
-    /// Send requests only to the nodes of this data centre.
-    #[arg(long)]
-    data_center: Option<String>,
     /// Number of requests in flight.
     #[arg(long, default_value_t = 1)]
     clients: usize,
@@ -144,10 +140,7 @@ async fn main() -> Result<()> {
     let args = Args::parse();
     ensure!(args.values > 0 && args.batch != Some(0), "--values and --batch must be above 0");
     let pool = args.connections.map_or_else(PoolSize::default, PoolSize::PerHost);
-    let mut builder = SessionBuilder::new().known_node(&args.host).pool_size(pool);
-    if let Some(name) = &args.data_center {
-        builder = builder.host_filter(Arc::new(DcHostFilter::new(name.clone())));
-    }
+    let builder = SessionBuilder::new().known_node(&args.host).pool_size(pool);
     let session = builder.build().await.with_context(|| format!("connecting to {}", args.host))?;
     let mut statement = session.prepare(args.statement.as_str()).await?;
     statement.set_consistency(if args.one { Consistency::One } else { Consistency::Quorum });

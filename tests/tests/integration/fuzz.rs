@@ -1,9 +1,9 @@
-//! Replays the corpora in `fuzz/` through the fuzz targets and mutates them with a fixed seed, without
+//! Replays the corpora in `tests/fuzz/` through the fuzz targets and mutates them with a fixed seed, without
 //! cargo-fuzz. This keeps past findings as regression tests and lightly fuzzes new decoders on every run.
 //!
 //! `DUNLIN_CORPUS=write` writes each target's valid inputs to its corpus.
 
-#[path = "../../../fuzz/src/targets.rs"]
+#[path = "../../fuzz/src/targets.rs"]
 mod targets;
 
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ const SLOW_ROUNDS: [(&str, u64); 8] = [
 ];
 
 fn fuzz(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz").join(path)
 }
 
 fn corpus(name: &str) -> PathBuf {
@@ -133,7 +133,7 @@ fn every_target_is_replayed() {
 
 #[test]
 fn every_target_has_a_fuzz_binary() {
-    let manifest = std::fs::read_to_string(fuzz("Cargo.toml")).expect("the manifest of fuzz/");
+    let manifest = std::fs::read_to_string(fuzz("Cargo.toml")).expect("the manifest of tests/fuzz/");
     for target in TARGETS {
         let path = format!("fuzz_targets/{}.rs", target.name);
         let text = std::fs::read_to_string(fuzz(&path)).expect("a file for each target");

@@ -70,7 +70,7 @@ pub(super) fn build(profile: Profile<'_>) -> Result<PathBuf> {
         build.arg("-Clink-arg=-Wl,--icf=all");
     }
     // Counters keep unused functions in the binary. Five of them, in the crate `nix`, call versioned symbols that the
-    // static glibc lacks (findings/libc-static-termios.sh).
+    // static glibc lacks (tests/findings/libc-static-termios.sh).
     if let Profile::Generate(_) = profile {
         let version = if host.starts_with("aarch64") { "2.17" } else { "2.2.5" };
         for name in ["cfgetispeed", "cfgetospeed", "cfsetispeed", "cfsetospeed", "cfsetspeed"] {

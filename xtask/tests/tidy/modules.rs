@@ -36,7 +36,7 @@ pub fn parse_crates(sources: &Sources) -> Vec<Crate<'_>> {
         path.ends_with("lib.rs") || path.ends_with("main.rs") || path.with_file_name("").ends_with("bin")
     };
     // `#[path]` is not followed, and the fuzz targets are put together with it.
-    let is_parsed = |path: &Path| path.iter().any(|part| part == "src") && !path.starts_with("fuzz");
+    let is_parsed = |path: &Path| path.iter().any(|part| part == "src") && !path.starts_with("tests/fuzz");
 
     let mut crates = Vec::new();
     for root in sources.keys().filter(|path| is_root(path) && is_parsed(path)) {

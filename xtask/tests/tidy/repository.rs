@@ -13,7 +13,7 @@ pub type Sources = BTreeMap<PathBuf, String>;
 /// The Rust files of all workspaces.
 pub static SOURCES: LazyLock<Sources> = LazyLock::new(|| {
     let mut sources = Sources::new();
-    for directory in ["crates", "tests", "xtask", "bench", "fuzz"] {
+    for directory in ["crates", "tests", "xtask", "bench"] {
         read_sources(Path::new(directory), &mut sources).expect("the sources are readable");
     }
     sources

@@ -72,7 +72,7 @@ fn drivers_hash(columns: &[ColumnDef], stored: &[u8]) -> u64 {
 
 /// The first half of `MurmurHash3` x64 128 (Appleby 2011) with seed 0, in Cassandra's variant: the bytes
 /// after the last whole block are sign-extended. Hash libraries do not do that
-/// (`findings/murmur3-cassandra.sh`).
+/// (`tests/findings/murmur3-cassandra.sh`).
 #[expect(clippy::cast_possible_truncation, reason = "takes the low bits")]
 fn murmur3(bytes: &[u8]) -> u64 {
     const C1: u64 = 0x87c3_7b91_1142_53d5;

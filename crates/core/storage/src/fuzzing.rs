@@ -1,4 +1,4 @@
-//! Entry points to the engine's decoders for fuzzing (`fuzz/`) and the simulator; not part of the public API.
+//! Entry points to the engine's decoders for fuzzing (`tests/fuzz/`) and the simulator; not part of the public API.
 //! They accept arbitrary bytes and must not panic. Those that open a whole engine are in `dunlin-testkit`.
 
 use crate::checkpoint;

@@ -277,7 +277,7 @@ async fn sweep_loop(shared: Arc<TransportShared>) {
     }
 }
 
-/// Fuzzing entry point (`fuzz/`) that parses `data` as frames from a stream. Not part of the crate's public
+/// Fuzzing entry point (`tests/fuzz/`) that parses `data` as frames from a stream. Not part of the crate's public
 /// API.
 #[cfg(feature = "testing")]
 #[doc(hidden)]

@@ -553,8 +553,7 @@ async fn execute(client: SocketAddr, statement: &str) -> String {
 }
 
 /// Each statement is large enough to exceed the limit by far if it ran without yielding. The limit is
-/// generous because tests are unoptimized and machines are shared; `cargo xtask bench steps` measures
-/// precisely.
+/// generous because tests are unoptimized and machines are shared.
 #[test]
 fn no_statement_blocks_the_main_thread_for_long() {
     const WORK_MAX_MS: f64 = 100.0;

@@ -27,7 +27,7 @@ pub type Session = Any<TransportTcp, TcpConnectionManager, EveryNode>;
 
 /// Round-robin over all nodes. The driver's own strategies exclude every node once the control connection has
 /// broken: it concludes that they moved, because their internode and client ports differ
-/// (findings/cdrs-tokio-control-connection.sh).
+/// (tests/findings/cdrs-tokio-control-connection.sh).
 #[derive(Default)]
 pub struct EveryNode(AtomicUsize);
 
