@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: ["workflows,package,workspaces,macos", "clients,openapi,sqlite", "book,demo", "upgrade,chaos", old-format, chaos-large, size, helm, hostile, cost, differential, slow-tests, "determinism,planted", simulation, simulation-shipped, "simulation-paxos,simulation-watch", simulation-indexes, simulation-availability, simulation-topology]
+        steps: [advisories, "workflows,package,workspaces,macos", "clients,openapi,sqlite", "book,demo", "upgrade,chaos", old-format, chaos-large, size, helm, hostile, cost, differential, slow-tests, "determinism,planted", simulation, simulation-shipped, "simulation-paxos,simulation-watch", simulation-indexes, simulation-availability, simulation-topology]
     # Debian with the current stable Rust. Fault injection creates namespaces and mounts, which needs privileges.
     # The memory limits of the size step need the host's control groups.
     container:
@@ -52,20 +52,6 @@ jobs:
             target/differential
           if-no-files-found: ignore
 
-  dependencies:
-    runs-on: ubuntu-latest
-    timeout-minutes: 20
-    steps:
-      - uses: actions/checkout@v5
-      - run: rustup update stable
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          environment-name: dependencies
-          create-args: cargo-deny=0.19.0
-      # This fetches the current advisories.
-      - run: cargo deny check
-        shell: bash -el {0}
-
   fuzz:
     runs-on: ubuntu-latest
     timeout-minutes: 90
@@ -77,7 +63,7 @@ jobs:
         if: failure()
         with:
           name: fuzz-artifacts
-          path: fuzz/artifacts
+          path: tests/fuzz/artifacts
 
   # The other jobs run in containers, where there is no Docker engine.
   image:

@@ -1,7 +1,8 @@
 //! The checks to run before every commit.
 
 use crate::build::{TEST_FEATURES, cargo, optimised, prebuilt_or, target_dir};
-use crate::process::{RunCommand, command, is_installed, require};
+use crate::lint;
+use crate::process::{RunCommand, command, require};
 use crate::steps::StepFilter;
 use anyhow::Result;
 
@@ -10,7 +11,9 @@ pub(crate) fn run(filter: &StepFilter) -> Result<()> {
     filter.run(&[
         ("format", &|| cargo("fmt --all -- --check").run()),
         ("lints", &|| cargo("clippy --workspace --all-targets --locked --quiet -- -D warnings").run()),
-        ("python", &python),
+        ("python", &lint::python),
+        ("shell", &lint::shell),
+        ("javascript", &lint::javascript),
         ("docs", &docs),
         ("dependencies", &dependencies),
         ("tests", &|| cargo("test --workspace --locked").run()),
@@ -49,13 +52,6 @@ fn long_simulations() -> Result<()> {
     optimised("test --workspace --locked --test simulations -- --ignored --skip nightly::").run()
 }
 
-/// Checks the format and the lints of the Python code.
-fn python() -> Result<()> {
-    require(&[("ruff", "run `. .ci/install`, or install the version in ruff.toml with pip")])?;
-    command("ruff", "format --check").run()?;
-    command("ruff", "check").run()
-}
-
 /// Builds the API documentation, and fails on any warning.
 fn docs() -> Result<()> {
     let sysroot = command("rustc", "--print sysroot").read()?;
@@ -67,10 +63,8 @@ fn docs() -> Result<()> {
         .run()
 }
 
+/// Checks what `deny.toml` says, except for advisories, which need the network and are a nightly step.
 fn dependencies() -> Result<()> {
-    if !is_installed("cargo-deny") {
-        println!("cargo-deny is not installed; the tidy test checks the same bans, versions and licences");
-        return Ok(());
-    }
-    cargo("deny --offline check bans licenses sources").run()
+    require(&[("cargo-deny", lint::INSTALL)])?;
+    cargo("deny --locked check bans licenses sources").run()
 }

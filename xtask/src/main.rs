@@ -7,6 +7,7 @@ mod book;
 mod check;
 mod differential;
 mod fuzz;
+mod lint;
 mod nightly;
 mod package;
 mod release;
@@ -38,7 +39,7 @@ enum XtaskCommand {
     /// Builds twice, with a training run on a local cluster in between. The result is an archive, a Debian package,
     /// the Helm chart, a list of dependencies with their licences, their checksums, and static binaries for the container image.
     Dist(package::dist::DistArgs),
-    /// Run fuzz targets under libFuzzer; failing inputs are saved in fuzz/artifacts
+    /// Run fuzz targets under libFuzzer; failing inputs are saved in tests/fuzz/artifacts
     Fuzz(fuzz::FuzzArgs),
     /// Send random statements to Dunlin and to a reference, and compare the responses
     Differential(differential::DifferentialArgs),

@@ -3,6 +3,7 @@
 use crate::bench;
 use crate::build;
 use crate::cassandra::{CassandraCluster, OLDER_VERSIONS, VERSION};
+use crate::lint;
 use crate::process::{RunCommand, absolute, command, require, root};
 use crate::release;
 use crate::steps::StepFilter;
@@ -43,6 +44,7 @@ pub struct NightlyArgs {
 pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
     args.filter.run(&[
         ("workflows", &workflows),
+        ("advisories", &advisories),
         ("package", &package),
         ("workspaces", &workspaces),
         ("macos", &macos),
@@ -102,20 +104,23 @@ fn workflows() -> Result<()> {
     command("actionlint", "").run()
 }
 
+/// Checks the dependencies against the current advisories, which are fetched from GitHub.
+fn advisories() -> Result<()> {
+    require(&[("cargo-deny", lint::INSTALL)])?;
+    build::cargo("deny --locked check advisories").run()
+}
+
 /// Packages the published crates and builds each from its package.
 fn package() -> Result<()> {
     build::cargo("package -p dunlin-types -p dunlin-cql -p dunlin-client --locked --allow-dirty").run()
 }
 
-/// Checks that `bench/` and `fuzz/` compile. They are separate workspaces, which the other checks do not build.
+/// Checks that the separate workspaces compile, which the other checks do not build.
 fn workspaces() -> Result<()> {
     require(&[("c++", "Debian package g++")])?;
-    // The default features build RocksDB, which takes 10 to 40 minutes.
-    build::cargo("check --manifest-path bench/Cargo.toml --locked --no-default-features --all-targets")
-        .run()?;
     build::cargo("check --manifest-path bench/native-load/Cargo.toml --locked").run()?;
     // This workspace has no committed lock file.
-    build::cargo("check --manifest-path fuzz/Cargo.toml --all-targets").run()
+    build::cargo("check --manifest-path tests/fuzz/Cargo.toml --all-targets").run()
 }
 
 /// Type-checks the workspace for macOS. The C libraries need Apple's SDK, but nothing is linked, so they are skipped.

@@ -108,7 +108,7 @@ pub fn signal(pid: u32, signal: Signal) -> Result<()> {
 }
 
 /// Returns whether a program is on the `PATH`, or in a system directory that only root has on its `PATH`.
-pub fn is_installed(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
     std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
 }

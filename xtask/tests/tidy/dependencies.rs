@@ -1,10 +1,8 @@
-//! Rules for dependencies: crate layers, confined and unused crates, versions, licences and bans.
+//! Rules for dependencies: crate layers, confined and unused crates, and versions. `deny.toml` has the others.
 
 use crate::fail_if_any;
 use crate::repository::{METADATA, SOURCES};
 use cargo_metadata::DependencyKind;
-use std::collections::{BTreeMap, BTreeSet};
-use xtask::process::root;
 
 /// Crate layers, lowest first. A crate may depend only on lower layers; crates of layer 1 never depend on
 /// each other.
@@ -166,65 +164,4 @@ fn versions_are_pinned_in_the_root_manifest() {
         }
     }
     fail_if_any("dependency versions belong in the root manifest", found);
-}
-
-/// Reads a list from deny.toml, so that it is enforced even on machines without cargo-deny.
-fn deny_list(after: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(root().join("deny.toml")).expect("deny.toml exists");
-    let section = text.split(after).nth(1).expect("the section exists");
-    let list = &section[..section.find("\n]").expect("the list ends")];
-    list.split('"').skip(1).step_by(2).map(str::to_owned).collect()
-}
-
-#[test]
-fn licences_are_allowed() {
-    let allowed: BTreeSet<String> = deny_list("allow = [").into_iter().collect();
-    assert!(allowed.contains("MIT"));
-    let mut found = Vec::new();
-    for package in &METADATA.packages {
-        let Some(expression) = &package.license else {
-            found.push(format!("{} declares no licence", package.name));
-            continue;
-        };
-        // A choice (OR, and the old slash) needs one allowed side; AND needs all of them.
-        let ok = expression
-            .replace('/', " OR ")
-            .split(" OR ")
-            .any(|side| side.replace(['(', ')'], "").split(" AND ").all(|one| allowed.contains(one.trim())));
-        if !ok {
-            found.push(format!("{}: {expression}", package.name));
-        }
-    }
-    fail_if_any("every dependency's licence must be allowed in deny.toml", found);
-}
-
-#[test]
-fn banned_and_outdated_crates_are_absent() {
-    let text = std::fs::read_to_string(root().join("deny.toml")).expect("deny.toml exists");
-    let mut whole = BTreeSet::new();
-    let mut floors = BTreeMap::new();
-    for line in text.lines().filter(|l| l.trim_start().starts_with("{ crate = ") && !l.contains("wrappers")) {
-        let spec = line.split('"').nth(1).expect("a quoted name");
-        match spec.split_once("@<") {
-            Some((name, version)) => {
-                floors.insert(
-                    name.to_owned(),
-                    cargo_metadata::semver::Version::parse(version).expect("a version"),
-                );
-            }
-            None => {
-                whole.insert(spec.to_owned());
-            }
-        }
-    }
-    assert!(floors.len() >= 5 && whole.contains("openssl-sys"));
-    let mut found = Vec::new();
-    for package in &METADATA.packages {
-        if whole.contains(package.name.as_str())
-            || floors.get(package.name.as_str()).is_some_and(|floor| package.version < *floor)
-        {
-            found.push(format!("{} {}", package.name, package.version));
-        }
-    }
-    fail_if_any("these crates are banned by deny.toml", found);
 }
