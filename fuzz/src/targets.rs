@@ -507,7 +507,7 @@ fn tree_checkpoint(data: &[u8]) {
     assert_eq!((again.ranges(table), again.leaves()), (trees.ranges(table), trees.leaves()));
 }
 
-/// Returns a file with two checkpoints of a tree of four leaves, as `docs/internals/formats.md` specifies it.
+/// Returns a file with two checkpoints of a tree of four leaves, as `design/formats.md` specifies it.
 fn tree_checkpoint_seeds() -> Vec<Vec<u8>> {
     let frame = |kind: u8, body: &[u8]| [&[0; 8][..], &[kind, body.len() as u8, 0, 0, 0], body].concat();
     let baselines = [&[1, 1][..], &[3; 16], &[9, 1]].concat();

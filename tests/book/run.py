@@ -64,11 +64,9 @@ def is_known(program, *arguments):
 
 
 def unknown_commands():
-    # In formats.md, `dunlin schema 2` and the like are the first lines of files.
     commands = [
         (page, command)
         for page in PAGES_WITH_COMMANDS
-        if page.name != "formats.md"
         for command in re.findall(r"(?:`|^[$#] | -- |until )((?:dunlin|nodetool) [^`|;&#\n]*)", page.read_text(), re.M)
     ]
     print(f"{len(commands)} commands looked up in --help", flush=True)

@@ -1,4 +1,4 @@
-"""A preprocessor for mdbook: generates the configuration reference, and includes documents from outside docs/."""
+"""A preprocessor for mdbook: generates the configuration reference."""
 
 import json
 import re
@@ -38,16 +38,9 @@ def configuration():
             yield f"| `{key}` | {kind} | `{default}` | {prose(meaning)} |"
 
 
-def included(match):
-    """Returns the included document without its title, and without links to source files, which the book lacks."""
-    text = Path(match[1]).read_text().split("\n", 1)[1].replace("](docs/", "](../")
-    return re.sub(r"\[([^]]*)\]\(crates/[^)]*\)", r"\1", text)
-
-
 def process(items):
     for chapter in (item["Chapter"] for item in items if "Chapter" in item):
-        text = re.sub(r"<!-- include: (\S+) -->", included, chapter["content"])
-        text = re.sub("<!-- configuration -->", lambda _: "\n".join(configuration()), text)
+        text = re.sub("<!-- configuration -->", lambda _: "\n".join(configuration()), chapter["content"])
         chapter["content"] = text.replace("../conf/", "conf/")
         process(chapter["sub_items"])
 

@@ -1,5 +1,5 @@
 //! Backpressure: the writes that wait for their turn, because flushes or compactions are behind
-//! (`docs/internals/decisions/backpressure.md`).
+//! (`design/decisions/backpressure.md`).
 //!
 //! Each write sleeps until its turn is due, and nothing wakes it. A queue in which each write woke the next would advance
 //! by only one write for each iteration of a worker's loop.

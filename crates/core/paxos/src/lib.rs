@@ -11,7 +11,7 @@
 //!   message does not depend on that of the partition.
 //!
 //! The caller sends the messages, stores the state and applies the changes; `tests/integration` has a complete
-//! small example. `docs/internals/decisions/paxos.md` has the rules for topology changes, lost data and purging.
+//! small example. `design/decisions/paxos.md` has the rules for topology changes, lost data and purging.
 
 #![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
 

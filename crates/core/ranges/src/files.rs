@@ -1,4 +1,4 @@
-//! The files in which the state of the ranges is saved (`docs/internals/formats.md`). Every function blocks on disk I/O.
+//! The files in which the state of the ranges is saved (`design/formats.md`). Every function blocks on disk I/O.
 
 use super::horizon::CommonRestores;
 use dunlin_storage::fs::Fs;

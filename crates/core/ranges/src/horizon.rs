@@ -1,4 +1,4 @@
-//! The values with which a purge horizon is compared and reported (`docs/internals/decisions/purge.md`).
+//! The values with which a purge horizon is compared and reported (`design/decisions/purge.md`).
 
 use dunlin_types::cluster_time::{ClusterTime, Confirmed, TimeBounds, TimeMarks};
 use dunlin_types::{Micros, Token, TokenRanges};

@@ -1,5 +1,5 @@
 //! The state of this node's ranges: whether their data may be served, and which tombstones may be purged
-//! (`docs/internals/decisions/range-states.md`).
+//! (`design/decisions/range-states.md`).
 //!
 //! [`RangeStates`] is a state machine without I/O that owns all of it, in three parts:
 //!

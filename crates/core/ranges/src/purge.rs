@@ -1,4 +1,4 @@
-//! The rule for purging tombstones (`docs/internals/decisions/purge.md`).
+//! The rule for purging tombstones (`design/decisions/purge.md`).
 //!
 //! Compaction may purge the tombstones of a vnode that were written before a time T, its *purge limit*, if
 //!
@@ -24,7 +24,7 @@
 //! ever had. Exchanges ignore records deleted before it, and a replica that lost data uses the horizons of the
 //! others to work out what has been deleted.
 //!
-//! A horizon never falls by itself, whatever the clocks do (`docs/internals/decisions/time.md`). Only an operator resets
+//! A horizon never falls by itself, whatever the clocks do (`design/decisions/time.md`). Only an operator resets
 //! it. The *floor* of a vnode is the highest horizon that it has ever had. In a Paxos table it is the ballot floor.
 
 use super::exchanges::RepairTimes;

@@ -1,7 +1,7 @@
 //! The time before which no member has a counted hint, or will ever accept one.
 //!
 //! A *counted* hint acknowledges a write in a sloppy keyspace, and never expires. Whatever relies on the expiry of other
-//! hints therefore waits for this time too (invariant R16; `docs/internals/decisions/counted-hints.md`).
+//! hints therefore waits for this time too (invariant R16; `design/decisions/counted-hints.md`).
 
 use crate::view::TableView;
 use dunlin_types::{HostId, Micros};

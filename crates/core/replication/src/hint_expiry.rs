@@ -2,7 +2,7 @@
 //!
 //! Invariant V7: only a later repair proves that a replica has all writes of that incarnation. The time is observed and
 //! not computed, because the grace period may have been longer before, and the clocks may have stepped. See
-//! `docs/internals/decisions/closed-incarnations.md`.
+//! `design/decisions/closed-incarnations.md`.
 
 use crate::view::{TableView, View};
 use dunlin_ring::Fence;

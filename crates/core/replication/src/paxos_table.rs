@@ -1,7 +1,7 @@
 //! The Paxos table of a table: the call to its acceptors, and the conditions under which its state may be used.
 //!
 //! Paxos state consists of ordinary records, so transfer, handover, repair and resynchronisation move it like any
-//! other data (`docs/internals/decisions/paxos.md`).
+//! other data (`design/decisions/paxos.md`).
 
 use crate::core::ReplicationCore;
 use crate::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse};

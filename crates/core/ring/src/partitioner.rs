@@ -1,5 +1,5 @@
 //! Partitioners, which map keys to tokens. The partitioner is chosen at cluster bootstrap
-//! (`docs/internals/decisions/partitioner.md`).
+//! (`design/decisions/partitioner.md`).
 
 use dunlin_types::schema::{ColumnDef, ColumnType, TableDef};
 use dunlin_types::{Key, PartitionerKey, Token};

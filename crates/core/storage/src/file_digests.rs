@@ -1,5 +1,5 @@
 //! Digests of the files that are replaced as a whole, which reveal a file that was exchanged for another copy of it
-//! (invariant R15; `docs/internals/decisions/rollback.md`).
+//! (invariant R15; `design/decisions/rollback.md`).
 //!
 //! A digest is the name of an empty file, `commitlog/digests/<file name>/<hash>.digest`. It is durable before the file
 //! gets that content, and the others are removed afterwards. After a crash or an error at any step, the file's content

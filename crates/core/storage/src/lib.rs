@@ -7,7 +7,7 @@
 //! commits and which runs background work.
 //!
 //! Read [`Engine`] first, then the modules `commit_log` (durability), `memtable`, `sstable` and `compaction`. The
-//! on-disk formats are described in `docs/internals/formats.md`.
+//! on-disk formats are described in `design/formats.md`.
 //!
 //! # Examples
 //!

@@ -1,4 +1,4 @@
-//! Terms: the byte strings under which a secondary index lists records. See `docs/internals/decisions/indexes.md`.
+//! Terms: the byte strings under which a secondary index lists records. See `design/decisions/indexes.md`.
 
 use dunlin_types::schema::{IndexId, Similarity};
 use std::ops::RangeInclusive;

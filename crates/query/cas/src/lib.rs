@@ -1,5 +1,5 @@
 //! Compare-and-set: conditional statements, counters and serial reads, with one CASPaxos register for each partition
-//! (`docs/internals/decisions/paxos.md`).
+//! (`design/decisions/paxos.md`).
 //!
 //! The rules of Paxos are the pure state machines of [`dunlin_paxos`]. This crate runs them on the replicas of
 //! [`dunlin_replication`]: a [`Proposer`] decides statements, the [`acceptor`] votes on the local store, and

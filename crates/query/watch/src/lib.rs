@@ -1,4 +1,4 @@
-//! `WATCH`: long polls for the changes of a table, a token range or a partition. `docs/internals/decisions/watch.md` explains
+//! `WATCH`: long polls for the changes of a table, a token range or a partition. `design/decisions/watch.md` explains
 //! why they miss no change.
 //!
 //! A [`WatchCoordinator`] merges the changes that the [`WatchReplica`] of every owner reports. A watcher's progress

@@ -12,7 +12,7 @@
 //! | 2. reads the lists, and then which copies exist | 2. reads the parts |
 //! | 3. uploads what has no copy that is on no list | 3. deletes the listed copies that no part needs, then its list |
 //!
-//! At least one of them sees the other. The full argument is in `docs/internals/decisions/backup.md`.
+//! At least one of them sees the other. The full argument is in `design/decisions/backup.md`.
 
 use crate::catalog::{self, BackupPart, StoredSstable};
 use crate::output::show_progress;

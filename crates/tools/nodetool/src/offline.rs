@@ -18,7 +18,7 @@ const LOCK: &str = "LOCK";
 /// Identity file whose presence marks a directory as a node's data directory.
 const NODE: &str = "node.toml";
 /// File with the node's ring layouts (versions of the token ring); `LAYOUTS_OFFSET` is the length of its
-/// header and checksum (docs/internals/formats.md).
+/// header and checksum (design/formats.md).
 const LAYOUTS: &str = "system/layouts";
 const LAYOUTS_OFFSET: usize = "dunlin layouts 1\n".len() + 16;
 

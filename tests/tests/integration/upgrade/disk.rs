@@ -33,7 +33,7 @@ const MARKERS: [&str; 15] = [
     "dunlin time 1",
 ];
 
-/// Returns the kind and version markers of the first node's files, read at the offsets given in docs/internals/formats.md.
+/// Returns the kind and version markers of the first node's files, read at the offsets given in design/formats.md.
 fn markers(dir: &Path) -> BTreeSet<String> {
     let marker = |(path, bytes): (PathBuf, Vec<u8>)| {
         let marker = match path.extension().or(path.file_name())?.to_str()? {

@@ -1,4 +1,4 @@
-//! History of the confirmed time, from which the steady time follows (`docs/internals/decisions/time.md`).
+//! History of the confirmed time, from which the steady time follows (`design/decisions/time.md`).
 //!
 //! A step forward makes earlier dates look older than they are, so the offsets of the confirmed time from the monotonic
 //! clock are kept, and the steady time follows the lowest recent one. Offsets are saved as times, so downtime counts as

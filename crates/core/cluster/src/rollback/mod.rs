@@ -1,4 +1,4 @@
-//! Rollback detection (invariant R1; `docs/internals/decisions/rollback.md`). A node is *rolled back* if its data directory was
+//! Rollback detection (invariant R1; `design/decisions/rollback.md`). A node is *rolled back* if its data directory was
 //! replaced by an older copy.
 //!
 //! | module | purpose |

@@ -3,7 +3,7 @@
 //!
 //! A node reports only durable log positions, and only for a run that is recorded on its disk. After any crash its
 //! own [`ProcessHistory`] therefore covers every [`RunProgress`] that it ever reported, and an uncovered report
-//! proves a rollback. See `docs/internals/decisions/rollback.md`.
+//! proves a rollback. See `design/decisions/rollback.md`.
 
 use dunlin_storage::fs::Fs;
 use dunlin_storage::state_file::StateFile;

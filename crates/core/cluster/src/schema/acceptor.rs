@@ -5,7 +5,7 @@
 //! first a *promise* to reject lower ballots and to report the last accepted value, then an *accept* of the
 //! value derived from the latest of those reports. A value accepted by a majority is *chosen* (committed),
 //! and every later chosen value includes it. The rules are those of [`dunlin_paxos`]; see
-//! `docs/internals/decisions/schema.md`.
+//! `design/decisions/schema.md`.
 //!
 //! The file has a format header followed by one checksummed line per entry. Each entry is fsynced before the
 //! response is sent. The file is rewritten when it grows large.

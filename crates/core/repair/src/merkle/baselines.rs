@@ -1,7 +1,7 @@
 //! The baselines of a Merkle tree: for each peer, the start of the last repair that was completed with it.
 //!
 //! That repair has shown the records to be equal which neither replica has changed since. Only the others need to be
-//! compared where labels differ (`docs/internals/decisions/baselines.md`).
+//! compared where labels differ (`design/decisions/baselines.md`).
 
 use dunlin_ranges::purge::ExchangeId;
 use dunlin_storage::LogPosition;

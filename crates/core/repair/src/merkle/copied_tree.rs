@@ -1,5 +1,5 @@
 //! The Merkle tree of a range that is being copied as blocks. It takes the labels of the source, so that the new replica
-//! need not hash what it has received (`docs/internals/decisions/streaming.md`).
+//! need not hash what it has received (`design/decisions/streaming.md`).
 //!
 //! Invariant R18: the tree counts this node's writes from the start of the copy, but nothing reads or saves it until
 //! the source has confirmed its labels.

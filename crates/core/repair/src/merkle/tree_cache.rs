@@ -1,6 +1,6 @@
 //! Merkle tree cache. Replicas compare the *labels* of leaves: a read sets a label to the sum of the leaf's records,
 //! and each write adds its own hash. Equal labels therefore mean equal records, and only leaves with different or
-//! invalid labels are read (`docs/internals/decisions/labels.md`).
+//! invalid labels are read (`design/decisions/labels.md`).
 //!
 //! Invariant R9: a cached sum equals the result of reading its slice now, and a label counts every write since. A
 //! write therefore reaches its leaf after it is applied, and a read that it overlaps is not cached. The cache is the

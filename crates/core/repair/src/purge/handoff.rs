@@ -1,4 +1,4 @@
-//! The limits on purging that keep counted hints deliverable (`docs/internals/decisions/counted-hints.md`).
+//! The limits on purging that keep counted hints deliverable (`design/decisions/counted-hints.md`).
 //!
 //! Invariant R16: a replica discards a hint from before its purge horizon, so that horizon must stay before the counted
 //! hints of all members.

@@ -1,4 +1,4 @@
-//! Further limits on purging in Paxos tables and their base tables (`docs/internals/decisions/paxos.md`).
+//! Further limits on purging in Paxos tables and their base tables (`design/decisions/paxos.md`).
 //!
 //! Invariant P8: a change may be committed long after its write time. A base table therefore keeps every tombstone that is newer
 //! than a change in any register. The local registers include those of the other replicas as of the last repair of

@@ -1,5 +1,5 @@
 //! Closes the gaps between the intervals that this node's batches have left in a row's context
-//! (`docs/internals/decisions/intervals.md`). That needs every replica, so no batch waits for it.
+//! (`design/decisions/intervals.md`). That needs every replica, so no batch waits for it.
 
 use super::log::OpenBatch;
 use crate::coordinator::{Coordinator, GetRequest};

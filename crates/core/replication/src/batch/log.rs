@@ -1,7 +1,7 @@
 //! The batch log: batches over several partitions that may not have reached all their replicas yet.
 //!
 //! A batch is logged on two of three nodes before any part of it is applied. Each of them replays
-//! it unless it is removed first. See `docs/internals/decisions/batch-log.md`.
+//! it unless it is removed first. See `design/decisions/batch-log.md`.
 
 use crate::config::RETRY_AFTER_MS;
 use crate::core::ReplicationCore;
@@ -392,7 +392,7 @@ impl BatchLog {
     }
 }
 
-/// The file of the batch log (`docs/internals/formats.md`), open for appending. Every function blocks on disk I/O.
+/// The file of the batch log (`design/formats.md`), open for appending. Every function blocks on disk I/O.
 ///
 /// Batches are appended. Removals are not recorded, because replaying an applied batch is harmless; the file is
 /// rewritten once it consists mostly of removed batches.

@@ -1,4 +1,4 @@
-//! Calls of background work: hints, batch replay, repair and streaming (`docs/internals/decisions/background-work.md`).
+//! Calls of background work: hints, batch replay, repair and streaming (`design/decisions/background-work.md`).
 //!
 //! The transport loses a message only together with its connection, so a late response is still on its way, and a second
 //! copy of the request would only delay it. A [`call`] therefore waits for as long as its peer works, and the caller

@@ -1,4 +1,4 @@
-//! Counted hints: those that acknowledge a write in a sloppy keyspace (`docs/internals/decisions/counted-hints.md`).
+//! Counted hints: those that acknowledge a write in a sloppy keyspace (`design/decisions/counted-hints.md`).
 //!
 //! Invariant R16: such a hint stays on its node until it is delivered. The node reports how far it has come, and the
 //! replicas purge nothing beyond that, so they never have to discard one.

@@ -1,4 +1,4 @@
-//! Hint segment file format (`docs/internals/formats.md`): a header followed by a [frame](crate::framing) for each hint.
+//! Hint segment file format (`design/formats.md`): a header followed by a [frame](crate::framing) for each hint.
 //! Segments are append-only and are deleted as a whole.
 
 use crate::framing::{skip_frame, take_frame};

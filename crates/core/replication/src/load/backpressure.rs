@@ -1,5 +1,5 @@
 //! How each kind of write waits while the local replica's flushes or compactions are behind
-//! (`docs/internals/decisions/backpressure.md`).
+//! (`design/decisions/backpressure.md`).
 
 use crate::core::ReplicationCore;
 use crate::replica::store::{StoreError, StoreFuture};

@@ -1,4 +1,4 @@
-//! Internode messages of `nodetool resethorizons` (`docs/internals/decisions/time.md`).
+//! Internode messages of `nodetool resethorizons` (`design/decisions/time.md`).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
 //! Calls to several replicas of another data centre through one of them, the *relay*, so that the request crosses the
-//! link once (`docs/internals/decisions/relay.md`).
+//! link once (`design/decisions/relay.md`).
 //!
 //! Each replica still has a call of its own, which yields that replica's response. If the relay does not bring it,
 //! the replica is called directly.

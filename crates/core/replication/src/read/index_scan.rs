@@ -1,4 +1,4 @@
-//! Steps of a query that uses an index; see `docs/internals/decisions/indexes.md`.
+//! Steps of a query that uses an index; see `design/decisions/indexes.md`.
 //!
 //! One round of calls collects the candidates of all token ranges. `CandidateMerge` then compares them.
 

@@ -184,7 +184,7 @@ pub fn is_purgeable(record: &[u8], before: Micros) -> bool {
 /// delete nothing else in any copy. Returns `None` if nothing remains.
 ///
 /// Replicas purge at different times. If reads copied a tombstone back to a replica that has purged it, the tombstones
-/// of a partition that is read often would never be gone from all replicas (`docs/internals/decisions/purge.md`).
+/// of a partition that is read often would never be gone from all replicas (`design/decisions/purge.md`).
 pub fn without_obsolete<'a>(
     merged: &RecordBytes,
     mut copies: impl Iterator<Item = &'a RecordBytes>,

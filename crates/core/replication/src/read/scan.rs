@@ -1,4 +1,4 @@
-//! Scans with replica-side filtering; see `docs/internals/decisions/filtering.md`.
+//! Scans with replica-side filtering; see `design/decisions/filtering.md`.
 //!
 //! A scan proceeds in bounded steps. A step covers a window of tokens (`scan_window`), and makes one call to each node
 //! that it needs (`scan_step`). As many replicas as the consistency level requires hash the records of each part of the

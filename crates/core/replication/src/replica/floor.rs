@@ -1,4 +1,4 @@
-//! Rejection of the elements that a fold could hide (`docs/internals/decisions/folding.md`).
+//! Rejection of the elements that a fold could hide (`design/decisions/folding.md`).
 //!
 //! Invariant R12: a replica acknowledges an element with a client's timestamp only if that is above the floor of its
 //! collection after the merge. A fold reads every replica after it has raised the floor, so it finds the element.

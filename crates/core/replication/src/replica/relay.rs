@@ -1,4 +1,4 @@
-//! The relay's side of a write from another data centre (`docs/internals/decisions/relay.md`).
+//! The relay's side of a write from another data centre (`design/decisions/relay.md`).
 
 use super::Replica;
 use crate::bulk::{self, OnStall};

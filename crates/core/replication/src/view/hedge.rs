@@ -1,5 +1,5 @@
 //! The hedge delay, after which a request also tries another node, and the record of the nodes that have exceeded it
-//! (`docs/internals/decisions/slow-nodes.md`; Dean and Barroso 2013, "The Tail at Scale").
+//! (`design/decisions/slow-nodes.md`; Dean and Barroso 2013, "The Tail at Scale").
 //!
 //! Concurrent updates may be lost, which affects only latency, never correctness.
 

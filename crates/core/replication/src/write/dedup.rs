@@ -2,7 +2,7 @@
 //!
 //! Every replica that stores a write caches its request id for a while. A retry is applied twice only if the
 //! replicas that store the first attempt are all slow or far, and its level does not need them
-//! (`docs/internals/decisions/dedup.md`).
+//! (`design/decisions/dedup.md`).
 //!
 //! A `last_write_wins` write does not count as applied while its timestamp is older than a previously
 //! acknowledged write. The coordinator assigns a later timestamp when replicas report this. If it missed

@@ -1,5 +1,5 @@
 //! Folding of collections: finds the rows with many dead elements in the local replica, and replaces them on all
-//! replicas (`docs/internals/decisions/folding.md`).
+//! replicas (`design/decisions/folding.md`).
 
 use crate::batch::peers::BatchPeers;
 use crate::coordinator::{Coordinator, GetRequest};

@@ -3,7 +3,7 @@
 //! Invariant V8: a write without a context supersedes whatever a read at its consistency level returns, so the
 //! coordinating replica performs that read first (the query phase of a multi-writer register: Lynch and Shvartsman
 //! 1997, "Robust emulation of shared memory using dynamic quorum-acknowledged broadcasts"). A write that sets only
-//! some cells of a row also needs the other cells of the writes that it has seen. `docs/internals/decisions/writes-without-context.md` explains why the read
+//! some cells of a row also needs the other cells of the writes that it has seen. `design/decisions/writes-without-context.md` explains why the read
 //! cannot overlap the write.
 
 use super::sibling_write::PerRow;

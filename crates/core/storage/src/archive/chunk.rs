@@ -1,5 +1,5 @@
 //! Archive chunks: the commit log records written in one time interval. The file format is described in
-//! `docs/internals/formats.md`.
+//! `design/formats.md`.
 
 use crate::LogPosition;
 use crate::commit_log::frame::LogRecordRef;

@@ -2,7 +2,7 @@
 //!
 //! The method is RaBitQ (Gao and Long, SIGMOD 2024). A vector is rotated, and a centre is subtracted. The code has the
 //! signs of that *residual* and three factors. Memtables and SSTables store codes in the same blocks, each with its own
-//! centre. See `docs/internals/decisions/vector-index.md` for the formulas, and `docs/internals/formats.md` for the layout.
+//! centre. See `design/decisions/vector-index.md` for the formulas, and `design/formats.md` for the layout.
 
 mod block;
 mod estimates;

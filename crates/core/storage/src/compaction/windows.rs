@@ -5,7 +5,7 @@
 //! old records into new files.
 //!
 //! An expired SSTable is removed by an ordinary compaction, which keeps only what other SSTables or memtables still
-//! depend on (`docs/internals/decisions/purge.md`).
+//! depend on (`design/decisions/purge.md`).
 
 use super::plan::{CompactionCandidate, CompactionPlan, CompactionReason, SstExpiry};
 use super::tiered;

@@ -1,4 +1,4 @@
-//! Searches in vector indexes; see `docs/internals/decisions/vector-index.md`.
+//! Searches in vector indexes; see `design/decisions/vector-index.md`.
 //!
 //! The codes of all sources give estimates. Rows are read and scored in the order of these, until the next is below
 //! the score that a row needs to enter the result.

@@ -336,7 +336,7 @@ fn long_scans_do_not_fill_the_cache() {
     assert_eq!(reads() - before, partitions, "a streamed scan must read in large chunks");
 }
 
-/// Checks the exact file format of `docs/internals/formats.md`. Compressed files are only read, not compared, so that a
+/// Checks the exact file format of `design/formats.md`. Compressed files are only read, not compared, so that a
 /// new compressor version may produce different output.
 #[test]
 fn golden_sstables() {

@@ -2,7 +2,7 @@
 //!
 //! Cubic takes every lost packet for congestion, so on a long path a little random loss costs most of its
 //! throughput. It also fills the router's buffer, in which requests then wait behind bulk data.
-//! `docs/internals/decisions/links.md` explains the rules and their limits.
+//! `design/decisions/links.md` explains the rules and their limits.
 
 use super::queue_limit::{PathEstimate, QueueLimit};
 use super::route_change::{RoundSample, RouteChangeDetector};

@@ -1,4 +1,4 @@
-//! The time on which the members of a cluster agree (`docs/internals/decisions/time.md`).
+//! The time on which the members of a cluster agree (`design/decisions/time.md`).
 //!
 //! A wall clock gives a [`Micros`], which may be wrong. What cannot be undone needs a [`Confirmed`] time, and what
 //! deletes by age needs a [`Steady`] one. Only [`ClusterTime`] creates those.

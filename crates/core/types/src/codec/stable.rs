@@ -1,5 +1,5 @@
 //! The stable encoding of serde types, for metadata that is stored, hashed or given to clients. It is version 1 of
-//! the [postcard wire format](https://postcard.jamesmunns.com/wire-format), which `docs/internals/formats.md` summarises.
+//! the [postcard wire format](https://postcard.jamesmunns.com/wire-format), which `design/formats.md` summarises.
 //!
 //! Fields and variants are identified by position only, so reordering those of an encoded type changes a file
 //! format. Equal values have equal bytes if their maps are ordered. Decoding checks no invariant of a type unless its

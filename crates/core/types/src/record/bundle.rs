@@ -1,5 +1,5 @@
 //! Bundles: several records of one partition that are sent, logged and applied together (invariant V2), and their
-//! encoding (`docs/internals/formats.md`).
+//! encoding (`design/formats.md`).
 
 use super::range_tombstones::{RangeTombstones, TOMBSTONES_KIND};
 use crate::codec::{ByteReader, DecodeError, put_bytes};

@@ -211,7 +211,7 @@ impl Record {
     }
 
     /// Appends the canonical encoding, in which equal records have equal bytes. It is used both on disk and
-    /// on the wire (`docs/internals/formats.md`).
+    /// on the wire (`design/formats.md`).
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Record::Siblings(set) => set.encode(out),

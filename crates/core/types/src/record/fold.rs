@@ -1,5 +1,5 @@
 //! Folding: removal of the deleted and expired elements of the collections in a `last_write_wins` row
-//! (`docs/internals/decisions/folding.md`).
+//! (`design/decisions/folding.md`).
 //!
 //! Live elements never change. A folded record wins the merge with the record that it was made from, so it
 //! replicates like any other write.

@@ -1,4 +1,4 @@
-//! The record that stores an acceptor's state (`docs/internals/formats.md`).
+//! The record that stores an acceptor's state (`design/formats.md`).
 //!
 //! It consists of the promise and the accepted proposal. Both begin with their rank in big-endian bytes, so
 //! a merge keeps the greater byte string of each, and never decodes the changes.

@@ -305,7 +305,7 @@ fn out_of_order_write_does_not_cover_earlier_dots() {
     assert_eq!(copy.values().len(), 3);
 }
 
-/// Shows why version vector entries of removed hosts are kept; see `docs/internals/decisions/closed-incarnations.md`.
+/// Shows why version vector entries of removed hosts are kept; see `design/decisions/closed-incarnations.md`.
 #[test]
 fn dropping_a_removed_hosts_entry_lets_a_restore_resurrect_overwritten_data() {
     let (gone, new_owner) = (actor(1), actor(2));

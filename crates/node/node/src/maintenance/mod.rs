@@ -29,7 +29,7 @@ const FOLD_CHECKS_PER_MARGIN: u32 = 4;
 /// Minimum interval between two checks of the purge horizons.
 const FOLD_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
-/// Folds collections as the purge horizons advance, until the task is aborted (`docs/internals/decisions/folding.md`).
+/// Folds collections as the purge horizons advance, until the task is aborted (`design/decisions/folding.md`).
 pub(crate) async fn fold_loop(coordinator: Coordinator) {
     let core = coordinator.core();
     let mut folded_until = BTreeMap::new();

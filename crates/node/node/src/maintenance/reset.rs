@@ -1,4 +1,4 @@
-//! `nodetool resethorizons`, the only way in which a purge horizon falls (`docs/internals/decisions/time.md`).
+//! `nodetool resethorizons`, the only way in which a purge horizon falls (`design/decisions/time.md`).
 
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_ranges::RangeStates;

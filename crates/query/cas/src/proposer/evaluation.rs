@@ -317,7 +317,7 @@ fn failed(error: Box<ClusterError>) -> ProposeOutcome {
     ProposeOutcome::Failed(with_applied(error, WriteApplied::No))
 }
 
-/// Encodes an error for a receipt (`docs/internals/formats.md`).
+/// Encodes an error for a receipt (`design/formats.md`).
 fn encode_error(error: &ClusterError) -> Bytes {
     format!("{} {}", error.code.name(), error.message).into()
 }

@@ -1,4 +1,4 @@
-//! Use of the vector index in a search with `ANN OF`; see `docs/internals/decisions/vector-index.md`.
+//! Use of the vector index in a search with `ANN OF`; see `design/decisions/vector-index.md`.
 //!
 //! Replicas list their best rows, down to a *floor*. Invariant F4: the result is returned only if all its rows reach
 //! the highest floor. Otherwise the search is repeated with more candidates, and at last as an exact scan.

@@ -1,4 +1,4 @@
-//! The poll of `WATCH`; see `docs/internals/decisions/watch.md`.
+//! The poll of `WATCH`; see `design/decisions/watch.md`.
 //!
 //! A poll runs rounds until it has something to return. A round reads the changes of every owner (`poll`),
 //! compares the owners' records of the changed keys (`compare`), and turns the new ones into events (`page`).

@@ -1,5 +1,5 @@
 //! Lone nodes: members that serve with their stored ring and schema, because they reach too few others after a start
-//! (invariant L8; `docs/internals/decisions/lone-nodes.md`).
+//! (invariant L8; `design/decisions/lone-nodes.md`).
 //!
 //! The startup sync continues meanwhile, and the node stops being lone when that completes.
 

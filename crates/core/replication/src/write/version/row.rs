@@ -1,5 +1,5 @@
 //! The change that a write with its dot makes to one row of a `siblings` table: it removes the cells that it has seen, in
-//! the places that it changes (`docs/internals/decisions/causal-cells.md`).
+//! the places that it changes (`design/decisions/causal-cells.md`).
 //!
 //! A *whole* write changes every place. It needs only the dots of what it has seen, and may be sent alone. Any other
 //! write is *partial*. It needs their cells, and is sent with all that it has read (invariant V17).

@@ -1,4 +1,4 @@
-//! The canonical encoding of rows, as described in `docs/internals/formats.md`.
+//! The canonical encoding of rows, as described in `design/formats.md`.
 
 use super::folded::FoldedRanges;
 use super::raw::{FIRST_COLUMN, ORIGIN_FOLLOWS, ORIGIN_OF_RECORD, RawCell, flags, header, short_cell};

@@ -3,7 +3,7 @@
 //! It is the dot map of Almeida, Shoker and Baquero (2018, "Delta state replicated data types"). The cells are stored
 //! as ordinary [rows](crate::record::row), with their dots beside them, so reads, filters and indexes need no other
 //! decoder. The n-th cell of each place, in the order of dots, is in the n-th row. A map without concurrent cells is thus
-//! one row. `docs/internals/formats.md` has the encoding.
+//! one row. `design/formats.md` has the encoding.
 
 use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint};
 use crate::ids::{Actor, Generation, HostId};

@@ -1,7 +1,7 @@
 //! The record of a `siblings` table: the writes of one row that no later write has removed.
 //!
 //! A write removes the cells that it has seen, in the places that it changes, and nothing else. A *place* is a column,
-//! an element of a collection, or the row marker. `docs/internals/decisions/causal-cells.md` has the argument.
+//! an element of a collection, or the row marker. `design/decisions/causal-cells.md` has the argument.
 //!
 //! | module | subject |
 //! |---|---|
