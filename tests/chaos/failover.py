@@ -1,5 +1,5 @@
 """Kills Paxos proposers under load, and measures how long conditional statements and counter updates wait
-(docs/evidence/chaos.md).
+(design/testing/chaos.md).
 
 DUNLIN_BIN_DIR names a directory with built binaries. Exit status 0: no violation, no error response, and no slow
 statement.

@@ -1,5 +1,5 @@
 """Injects faults into a cluster of real processes while the checker verifies the clients' history
-(docs/evidence/chaos.md).
+(design/testing/chaos.md).
 
 DUNLIN_BIN_DIR names a directory with built binaries. Exit status 0: every fault took effect, healed, and caused no
 violation.

@@ -1,4 +1,4 @@
-"""Uses all features at once for hours, under faults and topology changes (docs/evidence/chaos.md).
+"""Uses all features at once for hours, under faults and topology changes (design/testing/chaos.md).
 
 Exit status 0: no result was wrong and, in a run of 90 minutes or more, no resource of n1, which is never restarted,
 grew too fast. DUNLIN_BIN_DIR names a directory with built binaries.

@@ -253,7 +253,7 @@ fn log_fields_do_not_shadow_built_in_json_fields() {
 
 #[test]
 fn every_bug_found_names_a_test() {
-    let page = include_str!("../../../docs/evidence/simulation.md");
+    let page = include_str!("../../../design/testing/simulation.md");
     let (_, section) = page.split_once("\n## Bugs found\n").expect("the section exists");
     let is_bug = |line: &&str| line.starts_with("| ") && *line != "| bug | test |";
     let bugs: Vec<&str> = section.lines().filter(is_bug).collect();
@@ -267,5 +267,5 @@ fn every_bug_found_names_a_test() {
 
     let has_test = |bug: &str| bug.rsplit('`').nth(1).is_some_and(|name| tests.contains(name));
     let found = bugs.into_iter().filter(|bug| !has_test(bug)).map(str::to_owned).collect();
-    fail_if_any("each bug in docs/evidence/simulation.md must name a test that fails without its fix", found);
+    fail_if_any("each bug in design/testing/simulation.md must name a test that fails without its fix", found);
 }

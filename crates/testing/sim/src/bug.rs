@@ -14,7 +14,7 @@ macro_rules! bugs {
             /// All bugs that can be planted.
             pub const ALL: &[Bug] = &[$(Bug::$name,)*];
 
-            /// Returns the number of the oracle (a check listed in `docs/evidence/simulation.md`) that must detect
+            /// Returns the number of the oracle (a check listed in `design/testing/simulation.md`) that must detect
             /// this bug; others may detect it too.
             pub fn oracle(self) -> u8 {
                 match self {

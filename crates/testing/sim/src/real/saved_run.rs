@@ -1,4 +1,4 @@
-//! The contents of a history file; `docs/evidence/simulation.md` describes the format.
+//! The contents of a history file; `design/testing/simulation.md` describes the format.
 
 use super::serial_summary::SerialSummary;
 use crate::oracle::linearizability::check_serial;

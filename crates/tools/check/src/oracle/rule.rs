@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// A correctness rule that a run can violate. Each belongs to one of the numbered checks (oracles) in
-/// `docs/evidence/simulation.md`.
+/// `design/testing/simulation.md`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rule {
     oracle: u8,
@@ -47,7 +47,7 @@ impl Rule {
         Rule { oracle, name }
     }
 
-    /// Returns the number under which `docs/evidence/simulation.md` lists the check (oracle) for this rule.
+    /// Returns the number under which `design/testing/simulation.md` lists the check (oracle) for this rule.
     pub fn oracle(self) -> u8 {
         self.oracle
     }

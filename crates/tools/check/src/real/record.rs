@@ -1,4 +1,4 @@
-//! The recorded result of a consistency check, stored as JSON lines; `docs/evidence/simulation.md` describes the
+//! The recorded result of a consistency check, stored as JSON lines; `design/testing/simulation.md` describes the
 //! format.
 
 use crate::oracle::{

@@ -1,5 +1,5 @@
 //! Checks of internal node state that clients cannot observe: Merkle trees, ring layouts and queue limits
-//! (oracles 9, 12 and 14 in `docs/evidence/simulation.md`).
+//! (oracles 9, 12 and 14 in `design/testing/simulation.md`).
 
 mod batches;
 mod calls;
