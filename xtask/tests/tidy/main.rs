@@ -7,6 +7,7 @@
 mod builds;
 mod cycles;
 mod dependencies;
+mod documents;
 mod imports;
 mod modules;
 mod repository;

@@ -42,7 +42,7 @@ fn stored_types_keep_their_fields_and_variants() {
         !declares(&source, declaration)
     };
     fail_if_any(
-        "these types are part of a frozen format (docs/operating/upgrade.md, \"For developers\"): change their lines in \
+        "these types are part of a frozen format (design/compatibility.md): change their lines in \
          stored_types.txt only if they were moved or renamed, or together with the version of the format",
         include_str!("stored_types.txt").lines().filter(is_changed).map(str::to_owned).collect(),
     );

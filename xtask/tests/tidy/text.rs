@@ -250,22 +250,3 @@ fn log_fields_do_not_shadow_built_in_json_fields() {
         shadowing.map(|(path, name)| format!("{}: {name}", path.display())).collect(),
     );
 }
-
-#[test]
-fn every_bug_found_names_a_test() {
-    let page = include_str!("../../../design/testing/simulation.md");
-    let (_, section) = page.split_once("\n## Bugs found\n").expect("the section exists");
-    let is_bug = |line: &&str| line.starts_with("| ") && *line != "| bug | test |";
-    let bugs: Vec<&str> = section.lines().filter(is_bug).collect();
-    assert!(!bugs.is_empty(), "the section has no table");
-
-    // A test with a further attribute, such as `ignore`, does not count.
-    let after_attributes = SOURCES.values().flat_map(|text| text.split("#[test]").skip(1));
-    let tests: BTreeSet<&str> = after_attributes
-        .filter_map(|rest| rest.trim_start().strip_prefix("fn ")?.split('(').next())
-        .collect();
-
-    let has_test = |bug: &str| bug.rsplit('`').nth(1).is_some_and(|name| tests.contains(name));
-    let found = bugs.into_iter().filter(|bug| !has_test(bug)).map(str::to_owned).collect();
-    fail_if_any("each bug in design/testing/simulation.md must name a test that fails without its fix", found);
-}

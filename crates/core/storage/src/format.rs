@@ -4,7 +4,7 @@
 use std::fmt::Display;
 
 /// Format of the files that this build writes. Incremented whenever any file format or the meaning of stored keys
-/// changes (`docs/operating/upgrade.md`). Stored as `format_version` in `node.toml` and in the metadata of snapshots.
+/// changes (`design/compatibility.md`). Stored as `format_version` in `node.toml` and in the metadata of snapshots.
 pub const FORMAT: u32 = 7;
 /// Format of the first release. Lower numbers are those of development builds, and are rejected.
 pub const FIRST_FORMAT: u32 = 6;

@@ -479,6 +479,7 @@ mod tests {
     use super::*;
     use dunlin_types::ErrorCode;
 
+    /// Regression: a batch reported `applied=no` although one of its statements had an unknown outcome.
     #[test]
     fn batch_reports_not_applied_only_if_no_write_may_have_applied() {
         for (applied, unknown, claimed) in [(0, false, "no"), (1, false, "maybe"), (0, true, "maybe")] {

@@ -10,7 +10,7 @@ use std::path::Path;
 /// Instructions for a test that has found a difference from a golden file.
 pub const FROZEN: &str = "Released formats are frozen, so do not replace the golden file. Undo the change, or add a \
     version: keep this file and the code that reads it, and create the new version's files with DUNLIN_WRITE_GOLDEN=1 \
-    (docs/operating/upgrade.md, \"For developers\")";
+    (design/compatibility.md)";
 
 /// Returns the content of a golden file. A missing one is created from `content` if `DUNLIN_WRITE_GOLDEN` is set.
 ///

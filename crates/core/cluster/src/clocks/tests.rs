@@ -181,6 +181,7 @@ fn local_clock_jump_is_corrected_without_new_samples() {
     }
 }
 
+/// Regression: all clocks were behind for 0.4 s, so a receipt expired and a condition was decided twice.
 #[test]
 fn step_back_is_marked_before_its_time_is_used() {
     let (runtime, clocks) = node(0, &[]);
@@ -320,6 +321,7 @@ fn pause_of_one_machine_is_not_a_step_back() {
     }
 }
 
+/// Regression: a peer that had not finished a reset made a node discard its clock readings, so the command failed.
 #[test]
 fn peer_that_has_not_finished_a_reset_leaves_the_time_confirmed() {
     let (_, clocks) = node(0, &[0, 0, 0, 0]);

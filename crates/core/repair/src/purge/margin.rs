@@ -49,6 +49,7 @@ impl PurgeMargin {
 mod tests {
     use super::*;
 
+    /// Regression: after a pause, a replica purged a tombstone, and then applied an older write from its socket.
     #[test]
     fn process_pauses_do_not_count_towards_the_margin() {
         let at = |seconds: u64| Micros(seconds * 1_000_000);

@@ -320,6 +320,7 @@ fn replica_that_has_only_gained_its_ranges_does_without_an_owner_that_fails() {
     assert!(try_resync(&cluster, 0).is_err());
 }
 
+/// Regression: a stale replica waited for a dead node, whose removal waited for that replica.
 #[test]
 fn resync_skips_an_owner_that_the_next_layout_removes() {
     let mut cluster = RepairTestCluster::new(3, 3);
@@ -475,6 +476,7 @@ fn transfer_waits_for_a_table_known_only_to_the_owners() {
     assert!(cluster.sim.now() >= OUTAGE);
 }
 
+/// Regression: a node gave up a range with the only copy of a write.
 #[test]
 fn data_stored_only_on_the_losing_node_is_handed_over() {
     let mut cluster = RepairTestCluster::new(4, 3);

@@ -52,6 +52,7 @@ fn context_of_a_retry_does_not_cover_a_later_write() {
     });
 }
 
+/// Regression: a write retried through another replica was applied twice.
 #[test]
 fn replica_that_missed_the_write_finds_it_on_other_replicas() {
     let cluster = RequestTestCluster::new(3, 3);
@@ -137,6 +138,8 @@ fn retry_does_not_overwrite_a_later_write() {
 
 /// A quorum stores a value timestamped by a clock an hour ahead, and the first attempt times out before they
 /// respond.
+///
+/// Regression: a retried write was acknowledged with a timestamp before that of an earlier deletion.
 #[test]
 fn retry_supersedes_writes_acknowledged_before_the_first_attempt() {
     for (holders, first, second) in

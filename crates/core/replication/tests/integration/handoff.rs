@@ -152,6 +152,7 @@ fn hints_older_than_gc_grace_are_dropped_and_counted() {
     });
 }
 
+/// Regression: a paused coordinator stored a hint so late that it resurrected a value.
 #[test]
 fn age_of_a_hint_counts_from_the_start_of_its_write() {
     let cluster = RequestTestCluster::new(3, 3);

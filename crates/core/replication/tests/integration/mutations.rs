@@ -63,6 +63,8 @@ fn changes_of_one_row_tie_by_timestamp_or_apply_in_order() {
     }
 }
 
+/// Regression: a batch at ONE that deleted a range ignored the contexts of its rows, so a version that the client
+/// had read came back.
 #[test]
 fn batch_that_deletes_a_row_supersedes_its_contexts_on_a_stale_replica() {
     for deletion in [delete(0..5), ChangeKind::DeleteRow { row: suffix(1) }.into()] {

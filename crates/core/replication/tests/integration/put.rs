@@ -414,6 +414,7 @@ fn retry_of_a_failed_write_is_applied_although_a_later_write_covers_its_dot() {
     });
 }
 
+/// Regression: at ANY, a hint whose fsync failed was reported as `applied=no` but delivered later.
 #[test]
 fn level_any_reports_maybe_applied_if_the_hint_fsync_fails() {
     let mut cluster = RequestTestCluster::new(3, 2);

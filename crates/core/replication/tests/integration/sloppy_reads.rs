@@ -104,6 +104,7 @@ fn fallbacks_replace_owners_that_refuse_or_stay_silent() {
     }
 }
 
+/// Regression: a read with a sloppy quorum timed out repairing an owner whose disk hung.
 #[test]
 fn read_turns_to_fallbacks_if_an_owner_responds_but_cannot_be_repaired() {
     let (cluster, key) = cluster_of(4);

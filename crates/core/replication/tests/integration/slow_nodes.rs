@@ -133,6 +133,7 @@ fn write_succeeds_and_blames_no_node_if_all_disks_are_slow() {
     assert!((0..3).all(|node| !core.is_slow(&core.views.load(), host(node), core.runtime.mono())));
 }
 
+/// Regression: a write waited for the hung disk of an owner, although fallback replicas could take it.
 #[test]
 fn fallbacks_take_a_write_whose_owners_cannot_read_their_disks() {
     for coordinator in 0..3 {
@@ -166,6 +167,8 @@ fn write_is_not_forwarded_to_a_replica_whose_links_cannot_meet_its_level() {
     }
 }
 
+/// Regression: a write was forwarded to a lone node that had just become reachable, and the fallback replica
+/// rejected its hint.
 #[test]
 fn write_is_forwarded_to_the_replica_that_is_not_lone() {
     for synced in 1..4 {

@@ -153,6 +153,7 @@ mod tests {
         changes
     }
 
+    /// Regression: a rolled-back node reused a timestamp, and the layout chains never converged.
     #[test]
     fn different_changes_with_a_reused_stamp_converge() {
         let loser = Change { value: 1, rank: 0 };

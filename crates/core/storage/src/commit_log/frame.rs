@@ -319,6 +319,7 @@ mod tests {
         }
     }
 
+    /// Regression: a log position near 2⁶⁴ overflowed an addition.
     #[test]
     fn frame_whose_end_position_would_overflow_is_rejected() {
         for (position, is_valid) in [(POSITION_MAX, true), (u64::MAX - 1, false)] {

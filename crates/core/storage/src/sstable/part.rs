@@ -358,6 +358,7 @@ mod tests {
         }
     }
 
+    /// Regression: an SSTable block of a few bytes could declare a size of a gigabyte.
     #[test]
     fn implausible_uncompressed_length_is_rejected() {
         let raw = build(&[(1, b"key".to_vec(), vec![0; 16 << 20])]);

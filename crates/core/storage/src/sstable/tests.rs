@@ -284,6 +284,7 @@ fn absent_keys_touch_no_block() {
     assert!(table.shared.filtered.get() > 900);
 }
 
+/// Regression: an SSTable entry could extend into its block's trailer.
 #[test]
 fn entry_that_extends_into_the_trailer_of_its_block_is_corrupt() {
     let rows = SstTestRows::from([((Token(0), b"k".to_vec()), record(1, None, Some(&[7; 150])))]);

@@ -85,6 +85,7 @@ fn corrupt_manifest_or_catalog_is_quarantined_and_rebuilt() {
     }
 }
 
+/// Regression: a catalog that was lost just after a restore was not rebuilt.
 #[test]
 fn catalog_lost_between_a_restore_and_the_first_startup_is_rebuilt() {
     let (fs, _) = directory();

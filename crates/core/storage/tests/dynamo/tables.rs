@@ -113,6 +113,7 @@ fn written_since_skips_older_sstables() {
     assert_eq!(looked_up(), before, "no SSTable may be searched");
 }
 
+/// Regression: a read skipped older SSTables that held other cells of its row.
 #[test]
 fn single_cell_does_not_hide_the_other_cells_of_a_flushed_row() {
     let mut driver = EngineDriver::new(1, tiny());

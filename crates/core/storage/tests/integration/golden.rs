@@ -1,6 +1,6 @@
 //! Golden file tests: this build writes exactly the files of its format, and reads those of every format.
 //!
-//! Any difference is a format change and requires a new version number (`docs/operating/upgrade.md`).
+//! Any difference is a format change and requires a new version number (`design/compatibility.md`).
 
 use crate::support::{key, latest};
 use dunlin_storage::format::{FIRST_FORMAT, FORMAT};

@@ -405,6 +405,7 @@ mod tests {
         assert_eq!(trimmed.to_row().unwrap(), row);
     }
 
+    /// Regression: compacting an expired cell changed its record, so its Merkle leaf was stale.
     #[test]
     fn a_trimmed_cell_does_not_replace_a_tombstone_with_its_write_time() {
         let record = Record::Latest(row(&[(1, 1, None), (3, 5, Some(6))]));

@@ -115,6 +115,7 @@ fn range_tombstone_deletes_a_corrupt_row_that_is_not_later() {
     assert!(corrupt.retain_after(Micros(4)) && !corrupt.retain_after(Micros(5)));
 }
 
+/// Regression: a deleted row with an expiry changed when it was merged with itself.
 #[test]
 fn merging_a_row_with_itself_keeps_an_encoding_that_is_not_canonical() {
     let long_form = value(5, vec![0, 2, 0, 1, 0, 1, 1, 0].into());

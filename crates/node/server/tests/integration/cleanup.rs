@@ -181,6 +181,7 @@ fn moved_ranges_are_cleaned_up_and_refilled_when_they_return() {
     });
 }
 
+/// Regression: after a restart, cleanup considered the new owners down, and kept a moved range.
 #[test]
 fn cleanup_continues_after_a_restart() {
     run(async {

@@ -153,6 +153,7 @@ fn removing_the_only_replica_requires_accepting_data_loss() {
     });
 }
 
+/// Regression: stale data in pending ranges blocked the removal of a dead node.
 #[test]
 fn lost_ranges_block_a_removal_only_if_they_are_owned_in_the_completed_layout() {
     run(async {

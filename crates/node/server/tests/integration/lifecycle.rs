@@ -491,6 +491,7 @@ fn failed_fsync_stops_writes_but_not_reads() {
     });
 }
 
+/// Regression: a node removal that could not be persisted was reported as successful.
 #[test]
 fn operator_command_that_cannot_be_saved_is_rejected() {
     run(async {

@@ -22,6 +22,7 @@ fn without_repair(i: u16) -> Config {
     config
 }
 
+/// Regression: a wiped seed node that could reach no other node bootstrapped a second cluster.
 #[test]
 fn empty_first_seed_waits_for_an_unreachable_cluster() {
     run(async {
@@ -66,6 +67,7 @@ async fn join_with_a_failed_save(nth: u32) -> bool {
     saves.load(Ordering::Relaxed) > nth
 }
 
+/// Regression: a node that failed to save its progress in a layout change never announced it again.
 #[test]
 fn join_completes_whichever_save_of_the_layouts_fails() {
     run(async {
@@ -138,6 +140,7 @@ fn change_waits_for_a_member_without_room_and_names_it() {
     });
 }
 
+/// Regression: a joining node that lost data never fetched it again, and its layout never completed.
 #[test]
 fn joining_node_that_loses_data_resynchronises_and_joins() {
     run(async {
@@ -162,6 +165,7 @@ fn joining_node_that_loses_data_resynchronises_and_joins() {
     });
 }
 
+/// Regression: a node that restarted after a peer had left rejected that peer's hints forever.
 #[test]
 fn restarted_node_accepts_the_hints_of_a_node_that_has_left() {
     run(async {

@@ -203,6 +203,7 @@ async fn join_without_the_schema(restarts: bool) {
     stop_all(&nodes).await;
 }
 
+/// Regression: a joining node restarted before it had the schema, and streamed no table.
 #[test]
 fn new_owner_that_restarts_without_the_schema_streams_every_table() {
     run(join_without_the_schema(true));

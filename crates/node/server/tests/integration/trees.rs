@@ -78,6 +78,7 @@ fn trees_of_owned_ranges_survive_a_requested_cleanup() {
     });
 }
 
+/// Regression: a Merkle leaf with a purged tombstone was valid again after a restart.
 #[test]
 fn a_leaf_with_a_tombstone_is_not_restored_without_its_horizon() {
     run(async {

@@ -141,7 +141,10 @@ fn range_is_regained_with_old_data_while_a_member_is_down() {
     });
 }
 
-/// Seed 1799090014025: with an owner down, old Paxos state is resynchronised only after the longest round.
+/// With an owner down, old Paxos state is resynchronised only after the longest round.
+///
+/// Regression: a topology change went on without a healthy member whose resynchronisation took 10 s. With another
+/// member down, a `WATCH` then failed.
 #[test]
 fn change_waits_for_a_member_that_resynchronises_a_regained_range() {
     script::run(script::options(5), "'dc1': 5", |script| async move {
@@ -360,6 +363,7 @@ fn returning_member_hands_over_a_write_that_only_it_has() {
     });
 }
 
+/// Regression: a read with `AFTER` took a write for purged that only an absent former owner had.
 #[test]
 fn context_of_a_write_that_only_an_absent_former_owner_has_is_stale() {
     script::run(SimOptions { repair_interval_s: 0, ..script::options(5) }, "'dc1': 4", |script| async move {

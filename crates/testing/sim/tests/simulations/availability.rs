@@ -46,6 +46,7 @@ fn carts_go_on_deterministically_beside_three_half_broken_nodes() {
     assert_eq!(assert_carts_go_on(5, &faults).hash, assert_carts_go_on(5, &faults).hash);
 }
 
+/// Regression: a logged batch timed out beside healthy nodes, because both that were to log it were silent.
 #[test]
 fn batch_is_logged_on_a_further_node_if_the_chosen_ones_are_silent() {
     script::run(script::options(4), "'dc1': 4", async |script| {

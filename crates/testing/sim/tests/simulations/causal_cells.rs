@@ -52,6 +52,7 @@ fn hint_of_a_partial_write_carries_no_deleted_cell_past_a_purge() {
     });
 }
 
+/// Regression: the hint of a whole write removed the stamp of an unseen write, so replicas differed until a repair.
 #[test]
 fn hint_of_a_whole_write_keeps_the_stamp_that_its_owners_keep() {
     run(options(3), "'dc1': 3", |script| async move {

@@ -204,6 +204,7 @@ fn node_that_was_down_catches_up_with_the_steady_time_of_the_others() {
     });
 }
 
+/// Regression: a hint from while all clocks were ahead resurrected a row.
 #[test]
 fn hint_from_a_time_when_all_clocks_were_ahead_resurrects_no_row() {
     let options = SimOptions { clock_step_hold_s: 86_400, ..script::options(3) };

@@ -53,6 +53,8 @@ fn value_is_trimmed_while_a_replica_is_down_and_still_hides_what_that_replica_ha
     }
 }
 
+/// Regression: repair did not pass on that a condition had seen a lease expired, so new owners could revive it
+/// after a step back of the clocks.
 #[test]
 fn repair_passes_on_that_a_condition_has_seen_a_lease_expired() {
     for conflicts in ["last_write_wins", "siblings"] {

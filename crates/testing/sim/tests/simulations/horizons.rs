@@ -36,6 +36,7 @@ async fn assert_refused(script: &Script, statement: &str) {
     assert!(error.contains("applied=no") && error.contains("nodetool resethorizons"), "{statement}: {error}");
 }
 
+/// Regression: after a second step back of the clocks, replicas discarded a logged batch.
 #[test]
 fn step_back_refuses_only_the_writes_that_it_could_lose_and_only_while_it_lasts() {
     script::run(script::options(3), "'dc1': 3", |script| async move {

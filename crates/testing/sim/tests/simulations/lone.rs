@@ -117,6 +117,8 @@ fn lone_node_with_a_wrong_clock_dates_nothing_until_it_is_corrected() {
     });
 }
 
+/// Regression: a restarted node that reached only a minority had no confirmed time, if gossip showed the others as
+/// up.
 #[test]
 fn restarted_node_that_reaches_one_member_has_a_time() {
     script::run(script::options(5), "'dc1': 5", |script| async move {

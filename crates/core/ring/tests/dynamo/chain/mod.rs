@@ -48,6 +48,7 @@ fn a_joining_node_that_dies_can_be_aborted_and_come_back() {
     cluster.assert_members(&[0, 1, 2, 3]);
 }
 
+/// Regression: a member that died at the end of a change blocked all later layouts.
 #[test]
 fn dead_node_can_be_removed_during_a_change() {
     let mut cluster = ChainCluster::new(4, 3);
@@ -306,6 +307,7 @@ fn removing() -> ChainCluster {
     cluster
 }
 
+/// Regression: an abort cancelled a later request for the same removal.
 #[test]
 fn repeated_removal_survives_concurrent_aborts() {
     for aborts in 1..4 {
@@ -334,6 +336,7 @@ fn abort_cancels_every_removal_it_has_observed() {
     assert!(cluster.chains[0].newest().contains(cluster.hosts[3]));
 }
 
+/// Regression: a removal was overridden by the removed node's address change.
 #[test]
 fn dead_nodes_own_requests_do_not_undo_its_removal() {
     let mut cluster = ChainCluster::new(4, 4);

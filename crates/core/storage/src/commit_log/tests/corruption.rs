@@ -140,6 +140,7 @@ fn flipped_bit_loses_only_one_frame() {
     }
 }
 
+/// Regression: a bit flip in a log segment was mistaken for another format version.
 #[test]
 fn flipped_bit_in_the_version_of_a_segment_is_corruption() {
     const VERSION_OFFSET: u64 = 12;
