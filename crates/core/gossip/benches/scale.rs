@@ -1,5 +1,5 @@
 //! Simulates gossip among 10, 100 and 1,000 nodes (or the given counts) on virtual time, and measures
-//! propagation speed, bandwidth and failure detection. Prints the table in docs/reference/benchmarks.md.
+//! propagation speed, bandwidth and failure detection. Prints the figures in docs/reference/benchmarks.md.
 //!
 //! `cargo bench -p dunlin-gossip --bench scale -- [NODES | NODES:LOST_PERCENT]...`
 //!

@@ -1,6 +1,6 @@
 //! Measures how evenly replicas are balanced across nodes, compared with the three partitioning strategies of
 //! the Dynamo paper (section 6.2), and how much more data than necessary is streamed when a node joins.
-//! Prints the table in docs/reference/benchmarks.md:
+//! Prints the figures in docs/reference/benchmarks.md:
 //!
 //! ```text
 //! cargo bench -p dunlin-ring --bench balance
