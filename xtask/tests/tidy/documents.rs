@@ -34,6 +34,12 @@ fn pages(directory: &str) -> Vec<String> {
     found
 }
 
+fn pages_outside_the_manual() -> Vec<String> {
+    let mut found = pages("design");
+    found.extend(["README.md", "ARCHITECTURE.md", "SECURITY.md"].map(str::to_owned));
+    found
+}
+
 /// Returns the path, the number and the text of each line of `pages` that `is_wrong`.
 fn wrong_lines(pages: &[String], is_wrong: impl Fn(&str) -> bool) -> Vec<String> {
     let mut found = Vec::new();
@@ -53,6 +59,37 @@ fn cites_commit(line: &str) -> bool {
             && word.contains(char::is_numeric)
             && word.contains(char::is_alphabetic)
     })
+}
+
+/// Returns whether the target of a link on `page` exists, and has the heading that the link names.
+fn target_exists(page: &str, link: &str) -> bool {
+    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let page = root().join(page);
+    let target = if file.is_empty() { page } else { page.with_file_name(file) };
+    if anchor.is_empty() {
+        return target.exists();
+    }
+
+    let text = std::fs::read_to_string(target).unwrap_or_default();
+    let mut headings = text.lines().filter_map(|line| line.strip_prefix('#')?.split_once(' '));
+    headings.any(|(_, heading)| {
+        let kept = heading.replace(|c: char| !c.is_alphanumeric() && !" -_".contains(c), "");
+        kept.to_lowercase().replace(' ', "-") == anchor
+    })
+}
+
+/// `tests/book` checks the links of the manual, some of which lead to generated headings.
+#[test]
+fn links_outside_the_manual_have_targets() {
+    let mut found = Vec::new();
+    for page in pages_outside_the_manual() {
+        let text = read(&page);
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+        let broken = links.filter(|link| !link.contains("://") && !target_exists(&page, link));
+        found.extend(broken.map(|link| format!("{page}: {link}")));
+    }
+
+    fail_if_any("these links are broken", found);
 }
 
 #[test]
@@ -90,8 +127,7 @@ fn documents_cite_no_commit() {
     assert!(cites_commit("Measured with `0123abc`."));
     assert!(!cites_commit("4194304 defaced 0xcafe123 5f3a09c2@1 6f1c2a9e-3b7d-4c58-9a10-5e2f8d4b7c31"));
 
-    let mut documents = [pages("docs"), pages("design")].concat();
-    documents.extend(["README.md", "ARCHITECTURE.md", "SECURITY.md"].map(str::to_owned));
+    let mut documents = [pages("docs"), pages_outside_the_manual()].concat();
     documents.retain(|path| path != UPGRADE_PAGE);
 
     let found = wrong_lines(&documents, cites_commit);
