@@ -59,16 +59,7 @@ impl HttpSession {
         let number = services.next_session_id();
         let client = Arc::default();
         let (unparsed_bytes, last_login, date) = Default::default();
-        Arc::new(HttpSession {
-            services,
-            client,
-            policy,
-            number,
-            unparsed_bytes,
-            certificate,
-            last_login,
-            date,
-        })
+        Arc::new(HttpSession { services, client, policy, number, unparsed_bytes, certificate, last_login, date })
     }
 
     /// Returns and resets [`HttpSession::unparsed_bytes`].
