@@ -119,7 +119,7 @@ impl Dispatcher {
         let respond = |result| -> Serving<'_> { boxed(ready(result)) };
 
         match request {
-            Request::Coordinate(write, limit) => boxed_in_place(|| coordinate(call, write, limit)),
+            Request::Coordinate(write, limit) => boxed_in_place(|| pass_to_coordinator(call, write, limit)),
             Request::Merge(merge) => finish(replica.start_merge(&core.views.peek(), sender, merge, timeout)),
             Request::LookupRequestId(lookup) => {
                 let found = async move { coordinator.lookup_request_id(&lookup, timeout).await };
@@ -226,7 +226,7 @@ impl Dispatcher {
 }
 
 /// Passes a forwarded write to this worker's coordinator.
-async fn coordinate(
+async fn pass_to_coordinator(
     ReceivedCall { replica, sender, timeout }: ReceivedCall<'_>,
     write: SiblingWrite,
     limit: WaitLimit,
