@@ -123,7 +123,7 @@ impl Dispatcher {
             Request::Merge(merge) => finish(replica.start_merge(&core.views.peek(), sender, merge, timeout)),
             Request::LookupRequestId(lookup) => {
                 let found = async move { coordinator.lookup_request_id(&lookup, timeout).await };
-                boxed(found.map_ok(Response::Lookup))
+                boxed(found.map_ok(Response::Lookup).err_into())
             }
             Request::Relay(request) => {
                 let dispatcher = self.clone();
