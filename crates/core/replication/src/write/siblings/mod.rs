@@ -1,17 +1,19 @@
 //! A write to a `siblings` table. One of the key's replicas must coordinate it, because only a replica can give it a dot.
 //!
-//! The files are in running order. The first two run on the node that has received the write, and the others on the
+//! The files are in running order. The first three run on the node that has received the write, and the others on the
 //! replica, which may be the same node.
 //!
 //! 1. `choose_replica` orders the live replicas.
 //! 2. `forward` offers the write to each in turn, until one takes it.
-//! 3. `on_replica` admits it, runs the steps below, and has [`replicate`](super::replicate) send the record to the others.
-//! 4. `read_first` reads the other replicas, unless the write replaces whole rows with a context.
-//! 5. `update_locally` assigns the dot ([`version`](super::version)) and stores the record, in one step.
-//! 6. `write_context` builds the context that the client gets back.
+//! 3. `hinted` stores it as hints if none does, where the keyspace or the level allows that.
+//! 4. `on_replica` admits it, runs the steps below, and has [`replicate`](super::replicate) send the record to the others.
+//! 5. `read_first` reads the other replicas, unless the write replaces whole rows with a context.
+//! 6. `update_locally` assigns the dot ([`version`](super::version)) and stores the record, in one step.
+//! 7. `write_context` builds the context that the client gets back.
 
 mod choose_replica;
 mod forward;
+mod hinted;
 mod on_replica;
 pub(crate) mod read_first;
 mod update_locally;

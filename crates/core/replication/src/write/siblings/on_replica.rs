@@ -6,30 +6,21 @@
 
 use super::read_first::PriorReader;
 use super::update_locally::{Observed, Version};
-use super::write_context::{context_with, write_context};
+use super::write_context::write_context;
 use super::{CoordinateError, CoordinatedWrite};
-use crate::coordinator::{Coordinator, WriteTime};
-use crate::quorum::errors::{not_applied, write_error};
+use crate::coordinator::Coordinator;
 use crate::quorum::target::RequestTarget;
 use crate::write::confirmed_time::{check_horizons, confirmed_time};
 use crate::write::replicate::WriteFanout;
 use crate::write::replicate::kind::WriteKind;
-use crate::write::version::{Author, Versioner};
 use dunlin_peers::core::{ReplicationCore, count};
-use dunlin_peers::message::hints::{Hint, HintOutcome};
-use dunlin_peers::message::{
-    IdempotentWrite, KnownWrite, ReplicaRejection, SiblingOutcome, SiblingWrite, WaitLimit, WriteMark,
-};
+use dunlin_peers::message::{ReplicaRejection, SiblingOutcome, SiblingWrite, WaitLimit, WriteMark};
 use dunlin_peers::store::Updated;
 use dunlin_peers::trace;
 use dunlin_ring::Fence;
-use dunlin_types::error::WriteApplied;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::runtime::boxed;
-use dunlin_types::{
-    ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, NotReadyReason, Record, RecordBytes,
-};
-use smallvec::SmallVec;
+use dunlin_types::{Context, HostId, MonoTime, NotReadyReason, Record, RecordBytes};
 use std::sync::Arc;
 
 /// Number of hedge delays after which a replica may give up the read before a write. That read is itself hedged.
@@ -73,95 +64,6 @@ impl Coordinator {
         let write =
             CoordinatedWrite { coordinator: self, request, sender: Some(&sender), limit, deadline, target };
         write.coordinate().await
-    }
-
-    /// Stores a write that no replica can coordinate as hints only.
-    ///
-    /// The node that received the write assigns the version, using an actor that represents no local replica.
-    /// With a sloppy quorum, it reads and writes the fallback replicas. Otherwise the level is ANY, and the hints are
-    /// fsynced on this node.
-    pub(crate) async fn put_hinted(
-        &self,
-        request: &SiblingWrite,
-        target: &Arc<RequestTarget>,
-        deadline: MonoTime,
-    ) -> Result<SiblingOutcome, Box<ClusterError>> {
-        let core = &self.core;
-        let level = target.level;
-        if core.remaining(deadline).is_zero() {
-            let message = "the write timed out before a hint could be stored";
-            return Err(not_applied(ErrorCode::WriteTimeout, message, level));
-        }
-        // A read with the returned context that finds the write on no replica must not conclude that it is gone.
-        let as_hinted = |mut context: Context, fallbacks| {
-            context.note_hinted(core.runtime.wall());
-            SiblingOutcome { context, fallbacks }
-        };
-
-        let table = &*target.table.def;
-        let first_context =
-            |mark| request.rows.last().map(|row| context_with(row, mark, table)).unwrap_or_default();
-
-        let mut known = None;
-        if let Some(id) = request.request_id {
-            // A replica also caches the ids of writes that missed their level.
-            let is_acknowledged = level == Consistency::Any || target.replicas.index_of(core.me()).is_none();
-            if let Some(write) =
-                self.requests.get(id, request.table, request.key()).filter(|_| is_acknowledged)
-            {
-                return Ok(as_hinted(first_context(write.mark), target.is_sloppy.into()));
-            }
-            // An owner that refuses to coordinate may still know the first attempt.
-            if target.is_sloppy && !target.is_silent() {
-                known = self.find_duplicate(target, request.key(), &request.members(), id, deadline).await?;
-            }
-        }
-
-        let (record, mark, context) = if let Some(KnownWrite { record, mark }) = known {
-            (record, mark, first_context(mark))
-        } else {
-            let priors = PriorReader { coordinator: self, target, deadline }.read_for_hints(request).await?;
-            let now = WriteTime::of_sibling(core);
-            let (record, dot) = Versioner::new(core, &target.table.def).add_sibling(
-                request,
-                priors,
-                Author::NonReplica,
-                now,
-            )?;
-            let context =
-                request.rows.last().map(|row| write_context(core, Version::New(dot), &record, row, table));
-            (record, WriteMark::Dot(dot), context.unwrap_or_default())
-        };
-
-        let key = request.key();
-        let fallbacks = if level == Consistency::Any && !target.is_sloppy {
-            let others: SmallVec<[HostId; 6]> =
-                target.replicas.hosts.iter().copied().filter(|host| *host != core.me()).collect();
-            let created = core.runtime.wall();
-            let hint = Hint {
-                created,
-                marks: self.hints.marks_of(created),
-                at: target.address(key.clone()),
-                record,
-                is_counted: false,
-            };
-            let stored = self.hints.add_synced(core, &others, &hint).await;
-            require_durable_hint(stored, level)?;
-            0
-        } else {
-            count(&core.stats.writes);
-            let kind = WriteKind::SloppySiblings { request, mark };
-            let mut fanout = WriteFanout::new(self, Arc::clone(target), (key, &record), kind, deadline);
-            fanout.run().await?;
-            fanout.fallbacks()
-        };
-
-        // Cache the request id only after success: a cache hit above is reported as an acknowledged write.
-        if let Some(id) = request.request_id {
-            self.requests.record(IdempotentWrite { id, mark }, request.table, key);
-        }
-
-        Ok(as_hinted(context, fallbacks))
     }
 }
 
@@ -230,17 +132,6 @@ impl<'a> CoordinatedWrite<'a> {
         let kind = WriteKind::Siblings { request, mark: version.mark(), durable, detached };
         (WriteFanout::new(coordinator, target, (request.key(), &record), kind, deadline), client_context)
     }
-}
-
-/// Succeeds only if the hint is durable and can therefore count as the write's acknowledgement.
-fn require_durable_hint(stored: HintOutcome, level: Consistency) -> Result<(), Box<ClusterError>> {
-    let (code, applied) = match stored {
-        HintOutcome::Accepted => return Ok(()),
-        // A hint whose write or fsync failed may still be found after a restart and be delivered.
-        HintOutcome::Failed => (ErrorCode::WriteFailure, WriteApplied::Maybe),
-        _ => (ErrorCode::Unavailable, WriteApplied::No),
-    };
-    Err(write_error(code, "no replica is up and no hint could be stored", level, applied))
 }
 
 /// Returns a record with only the write itself, for use in hints, if the full record has an old sibling. The replica
