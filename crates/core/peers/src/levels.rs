@@ -127,8 +127,8 @@ pub fn is_strong(level: Consistency) -> bool {
 }
 
 /// Returns the requirements of `level` in several ring layouts, for a coordinator in the data centre `local`.
-#[cfg(test)]
-pub(super) fn needs_in(
+#[cfg(any(test, feature = "testing"))]
+pub fn needs_in(
     layouts: &[(Mask, &Replication)],
     data_centers: &[&str],
     local: &str,

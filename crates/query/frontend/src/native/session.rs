@@ -22,7 +22,6 @@ use dunlin_native::segment::SegmentFormat;
 use dunlin_native::{
     FrameCompression, FrameFormat, NativeFrame, NativeRequest, NativeResponse, ProtocolVersion,
 };
-use dunlin_peers::message::FINGERPRINT_REVISION;
 use dunlin_planner::operation::authorization::AuthRequirement;
 use dunlin_planner::{ClientProtocol, FunctionSources, InMemoryQuery, Meter, Operation, SessionState};
 use dunlin_query::entrance::RequestTexts;
