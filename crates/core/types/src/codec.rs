@@ -21,6 +21,18 @@ pub struct DecodeError {
 /// Maximum encoded length of a varint, in bytes.
 const VARINT_BYTES_MAX: usize = 10;
 
+/// Maps a wrapping difference to a number that is small if the difference is, whatever its sign (zigzag encoding).
+#[inline]
+pub(crate) fn zigzag(difference: u64) -> u64 {
+    (difference << 1) ^ (difference >> 63).wrapping_neg()
+}
+
+/// Inverts [`zigzag`].
+#[inline]
+pub(crate) fn unzigzag(number: u64) -> u64 {
+    (number >> 1) ^ (number & 1).wrapping_neg()
+}
+
 /// Appends a LEB128 varint (1 to 10 bytes).
 #[inline]
 #[expect(clippy::cast_possible_truncation, reason = "takes the low bits")]

@@ -2,7 +2,7 @@
 
 use super::folded::FoldedRanges;
 use super::raw::{FIRST_COLUMN, ORIGIN_FOLLOWS, ORIGIN_OF_RECORD, RawCell, flags, header, short_cell};
-use crate::codec::{put_bytes, put_varint};
+use crate::codec::{put_bytes, put_varint, zigzag};
 use crate::record::value::{Origin, RawValue, RecordValue};
 use crate::schema::MARKER;
 use crate::time::{Hlc, Micros};
@@ -181,8 +181,7 @@ fn encode_block(elements: &[impl AsRawCell], record: RawValue<'_>) -> Vec<u8> {
         put_bytes(&mut out, path);
 
         if delta != 0 {
-            // Zigzag encoding keeps small negative differences short.
-            put_varint(&mut out, (delta << 1) ^ (delta >> 63).wrapping_neg());
+            put_varint(&mut out, zigzag(delta));
         }
         if is_new_origin {
             let reference = if value.origin == record.origin {

@@ -1,6 +1,6 @@
 //! Reading the cells of an encoded row without allocating.
 
-use crate::codec::{ByteReader, DecodeError};
+use crate::codec::{ByteReader, DecodeError, unzigzag};
 use crate::limits::{ROW_BYTES_HARD_MAX, ROW_BYTES_MAX};
 use crate::record::range_tombstones::{RangeTombstones, TOMBSTONES_KIND};
 use crate::record::value::{Origin, RawValue};
@@ -137,7 +137,7 @@ impl<'a> RawElements<'a> {
 
         if bits & flags::NEW_TIME != 0 {
             let zigzag = self.reader.varint("write time")?;
-            self.written.0 = self.written.0.wrapping_add((zigzag >> 1) ^ (zigzag & 1).wrapping_neg());
+            self.written.0 = self.written.0.wrapping_add(unzigzag(zigzag));
         }
         if bits & flags::NEW_ORIGIN != 0 {
             self.origin = self.read_origin()?;
@@ -164,7 +164,7 @@ impl<'a> RawElements<'a> {
             let path = reader.slice("path").ok()?;
             let zigzag = if bits & flags::NEW_TIME != 0 { reader.varint("write time").ok()? } else { 0 };
             read_content(&mut reader, bits, self.block).ok()?;
-            may_skip().then(|| (path, (zigzag >> 1) ^ (zigzag & 1).wrapping_neg(), reader.remaining()))
+            may_skip().then(|| (path, unzigzag(zigzag), reader.remaining()))
         };
         let (mut path, mut written, mut left) = (self.path, self.written, shared.len());
         while let Some(element) = next() {

@@ -5,7 +5,7 @@
 //! decoder. The n-th cell of each place, in the order of dots, is in the n-th row. A map without concurrent cells is thus
 //! one row. `design/formats.md` has the encoding.
 
-use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint, unzigzag, zigzag};
 use crate::ids::{Actor, Generation, HostId};
 use crate::record::row::{AsRawCell, RawCell, RawRow, encode_sorted, shared_prefix};
 use crate::record::value::{Origin, RawValue, RecordValue};
@@ -118,8 +118,7 @@ struct Layer<'a> {
 #[inline(always)]
 fn read_dot(dots: &mut ByteReader<'_>, last: (u64, u64)) -> Result<(u64, (u64, u64)), DecodeError> {
     let head = dots.varint("actor of a cell")?;
-    let zigzag = dots.varint("counter of a cell")?;
-    let counter = last.0.wrapping_add((zigzag >> 1) ^ (zigzag & 1).wrapping_neg());
+    let counter = last.0.wrapping_add(unzigzag(dots.varint("counter of a cell")?));
     let renewal = if head & 1 != 0 { dots.varint("renewal of a cell")? } else { last.1 };
     Ok((head >> 1, (counter, renewal)))
 }
@@ -259,7 +258,7 @@ fn put_layer(out: &mut Vec<u8>, cells: &[DottedCell<'_>], actors: &[Actor]) {
         }
         put_varint(&mut dots, (index as u64) << 1 | u64::from(cell.renewal != renewal));
         let delta = cell.dot.counter.wrapping_sub(counter);
-        put_varint(&mut dots, (delta << 1) ^ (delta >> 63).wrapping_neg());
+        put_varint(&mut dots, zigzag(delta));
         if cell.renewal != renewal {
             put_varint(&mut dots, cell.renewal);
         }
