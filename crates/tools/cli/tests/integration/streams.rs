@@ -36,7 +36,7 @@ fn large() -> String {
                 "OK\n".to_owned()
             }
             s if s.contains("'alice'") => "WARNING\tslow\nCOLUMNS\tvalue\tcontext\nROW\t3 apples\tAQEB\nROW\t4 apples\tAQEB\nEND\trows=2\n".to_owned(),
-            s if s.ends_with("IF EXISTS;") => "COLUMNS\t[applied]\nROW\ttrue\nEND\trows=1\twritetime=1\n".to_owned(),
+            s if s.ends_with("!= null;") => "COLUMNS\t[applied]\nROW\ttrue\nEND\trows=1\twritetime=1\n".to_owned(),
             s if s.starts_with("DESCRIBE") => {
                 "COLUMNS\tstatement\nROW\tCREATE TABLE dunlin.kv (key text PRIMARY KEY, value text);\nEND\trows=1\n".to_owned()
             }

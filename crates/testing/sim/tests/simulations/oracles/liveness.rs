@@ -132,7 +132,7 @@ fn cut_excuses_only_a_write_that_was_already_forwarded_over_that_link() {
 }
 
 #[test]
-fn lone_node_may_be_slow_only_just_after_its_partition() {
+fn lone_node_must_not_be_slow_during_or_after_its_partition() {
     let faults =
         [SimFault::Kill { machine: 0, lasts: SECOND }, SimFault::Split { group: 1, lasts: 60 * SECOND }]
             .map(|fault| PlannedFault { at: 0, fault });
@@ -143,10 +143,7 @@ fn lone_node_may_be_slow_only_just_after_its_partition() {
             .map_err(|violation| violation.rule)
     };
     let slow = Err(Rule::SLOW_WITH_HEALTHY_NODES);
-    assert_eq!(check(61, &faults[..]), Ok(true));
-    assert_eq!(check(50, &faults[..]), slow);
-    assert_eq!(check(62, &faults[..]), slow);
-    assert_eq!(check(61, &faults[1..]), slow);
+    assert_eq!([50, 61, 62].map(|start_s| check(start_s, &faults[..])), [slow; 3]);
 }
 
 #[test]
