@@ -12,7 +12,7 @@ use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
 use crate::tracked::{TrackedStatement, audit_unplanned};
 use crate::tracking::connected::ConnectedClient;
-use dunlin_cql::{Meter, Operation};
+use dunlin_planner::{Meter, Operation};
 use dunlin_types::MonoTime;
 use std::iter::once;
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use super::problem::HttpProblem;
 use super::request::{TableRequest, parse_value};
 use super::session::RequestExecutor;
 use bytes::Bytes;
-use dunlin_cql::expression::JsonValues;
+use dunlin_planner::expression::JsonValues;
 use dunlin_query::LONG_BYTES;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::{ColumnDef, ColumnType};

@@ -3,7 +3,7 @@
 use super::problem::HttpProblem;
 use bytes::Bytes;
 use dunlin_cql::text::cell_text::parse_cell;
-use dunlin_cql::{SessionState, user_table};
+use dunlin_planner::{SessionState, user_table};
 use dunlin_query::ClientServices;
 use dunlin_query::statement::hashed_id;
 use dunlin_types::TableDef;

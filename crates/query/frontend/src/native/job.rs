@@ -4,11 +4,11 @@ use super::payload::apply_payload;
 use super::plan::{self, NativePlan};
 use super::prepared::{CachedStatement, CompiledStatement};
 use super::reply::invalid;
-use dunlin_cql::{BatchBuilder, Meter, SessionState};
 use dunlin_native::NativeRequest;
 use dunlin_native::column::RowsMetadata;
 use dunlin_native::request::{Parameters, QueryOrId};
 use dunlin_native::response::WriteType;
+use dunlin_planner::{BatchBuilder, Meter, SessionState};
 use dunlin_query::QueryError;
 use dunlin_query::entrance::RequestTexts;
 use dunlin_types::display::format_count;
@@ -86,7 +86,7 @@ pub(super) struct PlanningJob {
     pub statements: JobStatements,
     pub parameters: Box<Parameters>,
     pub state: SessionState,
-    /// See [`dunlin_cql::operation::DriverStamp::client`].
+    /// See [`dunlin_planner::operation::DriverStamp::client`].
     pub client: u64,
     /// Time at which the request was received.
     pub started: MonoTime,

@@ -3,13 +3,14 @@
 use super::prepared::{CachedStatement, CompiledKind, CompiledStatement};
 use super::reply::{ResponseFormat, invalid};
 use super::statement_id::result_id_of;
-use dunlin_cql::operation::{Describe, DriverStamp, SchemaChange, TypeChange, WriteOperation};
+use dunlin_cql::parse_with_markers;
 use dunlin_cql::syntax::statement::Statement as Parsed;
 use dunlin_cql::syntax::statement::{CreateTable, RoleListing, SchemaStatement, Since};
-use dunlin_cql::{InMemoryQuery, Meter, Operation, SessionState, parse_with_markers, plan_metered};
 use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::Parameters;
 use dunlin_native::response::{self, SchemaChangeTarget, SchemaChangeType, WriteType};
+use dunlin_planner::operation::{Describe, DriverStamp, SchemaChange, TypeChange, WriteOperation};
+use dunlin_planner::{InMemoryQuery, Meter, Operation, SessionState, plan_metered};
 use dunlin_query::QueryError;
 use dunlin_query::entrance::RequestPlan;
 use dunlin_query::error::ErrorDetail;

@@ -1,12 +1,11 @@
 //! A text protocol session: its settings and the execution of its statements.
 
 use super::reply::{error_reply, format_cells, needs_formatting, reply};
-use dunlin_cql::operation::authorization::{AuthRequirement, requirements};
 use dunlin_cql::syntax::splitter::LiteralStarts;
 use dunlin_cql::syntax::statement::SessionStatement;
-use dunlin_cql::{
-    CqlReply, FunctionSources, Meter, Operation, SessionState, StatementShape, parse, plan_metered,
-};
+use dunlin_cql::{CqlReply, parse};
+use dunlin_planner::operation::authorization::{AuthRequirement, requirements};
+use dunlin_planner::{FunctionSources, Meter, Operation, SessionState, StatementShape, plan_metered};
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::tracking::connected::ConnectedClient;
 use dunlin_query::{
