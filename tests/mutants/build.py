@@ -71,7 +71,9 @@ def copy(sources):
     """Copies all other files, and adds the switch to the mutated crates and to the loom tests, which include their
     files."""
     listed = subprocess.check_output(
-        ["git", "ls-files", "-co", "--exclude-standard", "Cargo.*", "crates", "tests", "xtask"], cwd=ROOT, text=True
+        ["git", "ls-files", "-co", "--exclude-standard", "Cargo.*", "bench", "crates", "tests", "xtask"],
+        cwd=ROOT,
+        text=True,
     )
     files = {file for file in listed.splitlines() if (ROOT / file).is_file()}
     roots = {

@@ -30,7 +30,7 @@ from tests.mutants.build import COPY, ROOT, WORK, build, digest, directory_of, p
 SCOPES = {
     "types": (
         ["types/**/*.rs"],
-        ["types", "ring", "cql", "peers", "replication", "ranges", "paxos", "cas", "watch", "cluster"],
+        ["types", "ring", "cql", "planner", "peers", "replication", "ranges", "paxos", "cas", "watch", "cluster"],
     ),
     "ring": (["ring/**/*.rs"], ["ring", "peers", "replication"]),
     "ranges": (["ranges/**/*.rs"], ["ranges", "peers", "replication", "cas"]),
