@@ -134,10 +134,10 @@ impl Dispatcher {
             Request::Read(read) => finish(replica.start_read(&core.views.peek(), sender, &read, timeout)),
             Request::Scan(scan) => boxed(replica.scan_page(sender, scan, timeout).map_ok(Response::Page)),
             Request::ScanStep(step) => {
-                boxed(replica.scan_step(sender, step, timeout).map_ok(Response::ScanStep))
+                boxed(replica.scan_step(sender, *step, timeout).map_ok(Response::ScanStep))
             }
             Request::IndexStep(step) => {
-                boxed(replica.index_step(sender, step, timeout).map_ok(Response::IndexStep))
+                boxed(replica.index_step(sender, *step, timeout).map_ok(Response::IndexStep))
             }
             Request::Watch(message) => receivers.watch.clone().receive(call, *message),
 

@@ -24,29 +24,27 @@ impl Replica {
     pub(super) async fn scan_step(
         &self,
         sender: (HostId, Fence),
-        step: Box<ScanStepRequest>,
+        step: ScanStepRequest,
         timeout: Duration,
     ) -> Result<Box<ScanStepReply>, ReplicaRejection> {
         if !step.is_valid() {
             return Err(ReplicaRejection::Malformed);
         }
         let ranges = (step.table, &step.ranges()[..]);
-        self.scan(sender, ranges, timeout, |table| self.core.local.scan_step(table, *step))
-            .await
-            .map(Box::new)
+        self.scan(sender, ranges, timeout, |table| self.core.local.scan_step(table, step)).await.map(Box::new)
     }
 
     pub(super) async fn index_step(
         &self,
         sender: (HostId, Fence),
-        step: Box<IndexStepRequest>,
+        step: IndexStepRequest,
         timeout: Duration,
     ) -> Result<Box<IndexStepReply>, ReplicaRejection> {
         if !step.is_valid() {
             return Err(ReplicaRejection::Malformed);
         }
         let ranges = (step.table, &step.tokens.clone()[..]);
-        self.scan(sender, ranges, timeout, |table| self.core.local.index_step(table, *step))
+        self.scan(sender, ranges, timeout, |table| self.core.local.index_step(table, step))
             .await
             .map(Box::new)
     }
