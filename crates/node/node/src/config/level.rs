@@ -26,6 +26,7 @@ const LOG_TARGETS: &[&str] = &[
     "dunlin_local_replica",
     "dunlin_native",
     "dunlin_node",
+    "dunlin_peers",
     "dunlin_planner",
     "dunlin_query",
     "dunlin_ranges",
