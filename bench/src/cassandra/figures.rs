@@ -163,7 +163,7 @@ pub(super) fn describe_losses(stages: &[StageFigures]) -> String {
         }
     }
     let mut text = if lost.is_empty() {
-        "Dunlin loses in none of the medians of this run.\n".to_owned()
+        "Dunlin loses in none of the medians below.\n".to_owned()
     } else {
         format!("**Dunlin loses** in {}.\n", lost.join(";\n"))
     };

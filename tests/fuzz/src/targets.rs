@@ -354,6 +354,7 @@ fn message_seeds() -> Vec<Vec<u8>> {
     seeds.push(ReplicaResponse::Relayed(vec![Some(digest), None]).encode().to_vec());
     let others = paxos::requests().into_iter().chain([ingest::request()]);
     seeds.extend(others.map(|request| envelope(request).encode().to_vec()));
+    seeds.extend(["Envelope", "Response"].into_iter().flat_map(golden_messages));
     seeds
 }
 
@@ -363,10 +364,14 @@ fn membership_message(data: &[u8]) {
     assert_eq!(MembershipMessage::decode(&bytes).map(|again| again.encode()), Ok(bytes));
 }
 
-/// Returns the golden message of each variant.
 fn membership_seeds() -> Vec<Vec<u8>> {
-    let lines = include_str!("../../golden/wire-6.1.txt").lines();
-    let messages = lines.filter_map(|line| line.strip_prefix("Membership")?.split_once(' '));
+    golden_messages("Membership")
+}
+
+/// Returns the golden messages of a type, which cover all its variants.
+fn golden_messages(name: &str) -> Vec<Vec<u8>> {
+    let lines = include_str!("../../golden/wire-6.2.txt").lines();
+    let messages = lines.filter_map(|line| line.strip_prefix(name)?.split_once(' '));
     let byte = |digits| u8::from_str_radix(digits, 16).expect("the messages are in hexadecimal");
     messages.map(|(_, hex)| (0..hex.len()).step_by(2).map(|at| byte(&hex[at..at + 2])).collect()).collect()
 }
