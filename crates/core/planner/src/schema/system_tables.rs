@@ -56,7 +56,7 @@ fn define(text: &str, id: TableId) -> TableDef {
             _ => ColumnKind::Regular,
         };
         let ty =
-            resolve_type(&type_name, &Schema::default(), keyspace).expect("system tables use built-in types");
+            resolve_type(type_name, &Schema::default(), keyspace).expect("system tables use built-in types");
         ColumnDef { is_multi_cell: type_name.is_multi_cell(), ..(name.as_str(), ty, kind).into() }
     };
     let columns = Columns::new(create.columns.iter().map(column)).expect("the columns are valid");
