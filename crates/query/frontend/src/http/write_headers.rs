@@ -12,13 +12,14 @@ const PARTIAL: &str = "a value cannot be written or deleted in parts: send all o
 const ENCODED: &str = "the node does not decode a body: send it as it is to be stored, without this header";
 
 /// Headers that change what a write does, each with the values that change nothing, and the advice.
-const OF_WRITE: [(&str, &[&str], &str); 6] = [
+const OF_WRITE: [(&str, &[&str], &str); 7] = [
     ("Content-Range", &[], PARTIAL),
     ("Range", &[], PARTIAL),
     ("X-Update-Range", &[], PARTIAL),
     ("Upload-Offset", &[], PARTIAL),
     ("Upload-Complete", &["?1"], PARTIAL),
     ("X-HTTP-Method-Override", &[], "send the request with that method"),
+    ("Dunlin-TTL", &[], "give the seconds in the parameter ?ttl="),
 ];
 
 /// Headers that name encodings of a body, each with those that the node understands, and the status for any other.

@@ -21,6 +21,7 @@ fn write_that_would_be_misread_is_refused_and_changes_nothing() {
             (400, "PUT kv/a", ("X-HTTP-Method-Override", "DELETE"), ""),
             (400, "PUT kv/a", ("If-Unmodified-Since", "Sat, 01 Jan 2000 00:00:00 GMT"), "x"),
             (400, "PUT kv/a", ("Transfer-Encoding", "gzip, chunked"), "x"),
+            (400, "PUT kv/a", ("Dunlin-TTL", "60"), "x"),
             (400, "DELETE kv/a", ("Range", "bytes=2-"), ""),
             (415, "PUT kv/a", ("Content-Encoding", "gzip"), "x"),
             (415, "PUT kv/a", ("Content-Encoding", "identity, br"), "x"),
