@@ -33,7 +33,7 @@ pub struct Entrance {
     pub client: Arc<ConnectedClient>,
     /// Whether statements queue for up to half the write timeout, and not only for the configured time. This is for
     /// clients that cannot be told when to retry.
-    pub is_patient: bool,
+    pub queues_longer: bool,
     /// Id by which admission control queues the statements.
     session: u64,
 }
@@ -71,7 +71,7 @@ impl Entrance {
     /// Creates and counts the entrance of a new connection.
     pub fn new(services: Arc<ClientServices>) -> Entrance {
         let session = services.stats.sessions.fetch_add(1, Ordering::Relaxed);
-        Entrance { services, client: Arc::default(), is_patient: false, session }
+        Entrance { services, client: Arc::default(), queues_longer: false, session }
     }
 
     /// Counts a request.
@@ -162,14 +162,14 @@ impl Entrance {
         (operation, budget): (Box<Operation>, RequestBudget),
         started: MonoTime,
     ) -> PlannedStatement {
-        let Entrance { services, client, is_patient, session } = self;
+        let Entrance { services, client, queues_longer, session } = self;
         let settings = &services.settings;
         PlannedStatement {
             tracked: TrackedStatement::begin(services, client, texts.all(), Some(&operation), started),
             operation,
             started,
             session: *session,
-            wait: if *is_patient { settings.write_timeout.get() / 2 } else { settings.admission.wait },
+            wait: if *queues_longer { settings.write_timeout.get() / 2 } else { settings.admission.wait },
             budget,
             client: Arc::clone(client),
             login,

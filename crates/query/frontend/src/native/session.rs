@@ -212,7 +212,7 @@ impl NativeSession {
         self.identity = client_identity(option("CLIENT_ID"), self.entrance.client.peer.get());
         // The protocol has no retry-after delay: many drivers send a rejected request straight to the next node, and tools
         // abort.
-        self.entrance.is_patient = option("THROW_ON_OVERLOAD") != Some("1");
+        self.entrance.queues_longer = option("THROW_ON_OVERLOAD") != Some("1");
         self.entrance.client.set_driver(
             option("DRIVER_NAME").unwrap_or_default(),
             option("DRIVER_VERSION").unwrap_or_default(),
