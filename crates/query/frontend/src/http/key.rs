@@ -9,6 +9,7 @@ use super::statement::{BoundStatement, Precondition, WriteClauses, only_value};
 use super::{accept, decode};
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
+use dunlin_cql::limits::TTL_S_MAX;
 use dunlin_cql::value::value_text;
 use dunlin_query::{ClientServices, QueryResult};
 use dunlin_types::schema::ColumnType;
@@ -218,7 +219,11 @@ fn attempts(method: &Method, request: &TableRequest) -> Result<Vec<WriteClauses>
             "Dunlin-Context needs a table that keeps siblings: in a last_write_wins table, use If-Match",
         ));
     }
-    let ttl_s = request.parsed("ttl").map_err(|_| HttpProblem::invalid("ttl must be a number of seconds"))?;
+    // Checked here, because a condition can fail before any statement is planned.
+    let is_valid = |ttl_s: i32| u32::try_from(ttl_s).is_ok_and(|ttl_s| ttl_s <= TTL_S_MAX);
+    let ttl_s = request.parsed("ttl").ok().filter(|ttl_s| ttl_s.is_none_or(is_valid)).ok_or_else(|| {
+        HttpProblem::invalid(format!("the TTL must be a number of seconds from 0 to {TTL_S_MAX}"))
+    })?;
     let mut ids = statement_ids(request.request_id()?);
     let clauses =
         |condition| WriteClauses { ttl_s, context: context.clone(), request: ids.next(), condition };

@@ -163,6 +163,7 @@ fn mistakes_are_problems_that_change_nothing() {
             (400, "GET kv/a?consistency=most", none, b"", "consistency"),
             (400, "PUT kv/a?tll=5", none, b"x", "tll"),
             (400, "PUT kv/a?ttl=-1", none, b"x", "TTL"),
+            (400, "PATCH kv/missing?ttl=-1", ("If-Match", "\"x\""), b"", "TTL"),
             (400, "PUT kv/a?ttl=1&ttl=2", none, b"x", "twice"),
             (400, "PUT kv/a", none, b"\xff", "blobs"),
             (400, "PUT kv/a", ("Dunlin-Context", "undefined"), b"x", "context"),
