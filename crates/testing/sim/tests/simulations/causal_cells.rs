@@ -55,7 +55,7 @@ fn hint_of_a_partial_write_carries_no_deleted_cell_past_a_purge() {
 /// Regression: the hint of a whole write removed the stamp of an unseen write, so replicas differed until a repair.
 #[test]
 fn hint_of_a_whole_write_keeps_the_stamp_that_its_owners_keep() {
-    run(options(3), "'dc1': 3", |script| async move {
+    run(SimOptions { repair_interval_s: 0, ..options(3) }, "'dc1': 3", |script| async move {
         create_row(&script).await;
         script.execute(0, "ALTER TABLE ks.t ADD s set<int>").await;
         script.execute(0, "ALTER TABLE ks.t WITH gc_grace_seconds = 60").await;
@@ -79,7 +79,7 @@ fn hint_of_a_whole_write_keeps_the_stamp_that_its_owners_keep() {
 
 #[test]
 fn client_that_writes_beside_an_unseen_cell_removes_its_own_elements_with_a_short_context() {
-    run(options(3), "'dc1': 3", |script| async move {
+    run(SimOptions { repair_interval_s: 0, ..options(3) }, "'dc1': 3", |script| async move {
         create_row(&script).await;
         script.execute(0, "ALTER TABLE ks.t ADD s set<int>").await;
         let mut token = String::new();
@@ -100,7 +100,7 @@ fn client_that_writes_beside_an_unseen_cell_removes_its_own_elements_with_a_shor
 
 #[test]
 fn contexts_of_two_clients_that_never_read_stop_growing() {
-    run(options(3), "'dc1': 3", |script| async move {
+    run(SimOptions { repair_interval_s: 0, ..options(3) }, "'dc1': 3", |script| async move {
         create_row(&script).await;
         script.execute(0, "ALTER TABLE ks.t ADD s set<int>").await;
         let mut tokens = [String::new(), String::new()];
@@ -116,7 +116,7 @@ fn contexts_of_two_clients_that_never_read_stop_growing() {
 
 #[test]
 fn upsert_that_leaves_a_conflict_returns_a_context_without_it() {
-    run(options(3), "'dc1': 3", |script| async move {
+    run(SimOptions { repair_interval_s: 0, ..options(3) }, "'dc1': 3", |script| async move {
         create_row(&script).await;
         script.execute(0, "UPDATE ks.t USING CONTEXT '' SET v = 'rival' WHERE k = 'a'").await;
         let token = context(&script.execute(0, "UPDATE ks.t SET w = 'seen' WHERE k = 'a'").await);
@@ -157,5 +157,28 @@ fn partial_writes_wait_for_the_upgrade_of_every_member_and_only_once() {
         }
         script.sleep(20).await;
         script.execute(0, PARTIAL).await;
+    });
+}
+
+/// The hint lacked the counters that its coordinator had given to other keys, so the contexts of the replicas differed.
+#[test]
+fn hint_of_a_whole_write_leaves_no_gap_in_the_context() {
+    run(SimOptions { repair_interval_s: 0, ..options(3) }, "'dc1': 3", |script| async move {
+        create_row(&script).await;
+        script.execute(0, "ALTER TABLE ks.t WITH gc_grace_seconds = 60").await;
+        script.sleep(31).await;
+        for machine in 0..3 {
+            script.execute(machine, "INSERT INTO ks.t (k, v, w) VALUES ('b', 'other', null)").await;
+        }
+
+        script.cluster.crash(2, true);
+        script.execute(0, "INSERT INTO ks.t (k, v, w) VALUES ('a', 'new', null) USING CONTEXT ''").await;
+        let (at, node) = (script.at(), script.node(0));
+        let written = node.store.get(at.borrowed()).await.unwrap();
+
+        script.until("the hint is stored", || node.hints.count() > 0).await;
+        script.start(2).await;
+        script.until("the hint is delivered", || node.hints.count() == 0).await;
+        assert_eq!(script.node(2).store.get(at.borrowed()).await.unwrap(), written);
     });
 }

@@ -71,8 +71,10 @@ impl Coordinator {
                 Author::NonReplica,
                 now,
             )?;
-            let context =
-                request.rows.last().map(|row| write_context(core, Version::New(dot), &record, row, table));
+            let context = request
+                .rows
+                .last()
+                .map(|row| write_context(core, Version::New(dot.into()), &record, row, table));
             (record, WriteMark::Dot(dot), context.unwrap_or_default())
         };
 

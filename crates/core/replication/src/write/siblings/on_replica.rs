@@ -155,7 +155,11 @@ fn detached_for_hints(
         let set = SiblingWrite::siblings_in(record, row).filter(|set| !set.has_cell_map())?;
         let (_, value) = set.values().iter().find(|(other, _)| *other == dot)?;
         // A client's context may cover the stamps of writes that it has not seen, which the hint must not remove.
-        let context = write_context(core, version, record, row, table);
+        let mut context = write_context(core, version, record, row, table);
+        // Otherwise the target's context would keep a gap, and differ from the others until a repair.
+        if let Version::New(dots) = version {
+            context.add_interval(dots);
+        }
         let covers_stamp =
             set.values().iter().any(|(other, value)| value.is_stamp() && context.covers(*other));
         Some(if covers_stamp { set.clone() } else { SiblingSet::detached(&context, dot, value.clone()) })

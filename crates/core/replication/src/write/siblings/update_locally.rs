@@ -24,7 +24,8 @@ use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{
-    ClusterError, Consistency, Dot, ErrorCode, Generation, Micros, MonoTime, Record, TableId, Token,
+    ClusterError, Consistency, Dot, DotInterval, ErrorCode, Generation, Micros, MonoTime, Record, TableId,
+    Token,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,8 +49,8 @@ pub(crate) enum Observed {
 /// Version of a write that was applied to the local record.
 #[derive(Clone, Copy)]
 pub(crate) enum Version {
-    /// The write was given this dot.
-    New(Dot),
+    /// The write was given the last of these dots. The others went to other keys.
+    New(DotInterval),
     /// The write is a retry, and this is the version of its first attempt.
     Duplicate(WriteMark),
 }
@@ -57,7 +58,7 @@ pub(crate) enum Version {
 impl Version {
     pub fn mark(self) -> WriteMark {
         match self {
-            Version::New(dot) => WriteMark::Dot(dot),
+            Version::New(DotInterval { actor, last, .. }) => WriteMark::Dot(Dot { actor, counter: last }),
             Version::Duplicate(mark) => mark,
         }
     }
@@ -106,8 +107,14 @@ impl AssignmentAttempt<'_> {
         }
         let range = &LocalRange { core, table: target.table_id(), token: target.token, wall: now.wall };
         let author = Author::Replica { range, detach_threshold_bytes };
-        let versioned = Versioner::new(core, &target.table.def).add_sibling(request, priors, author, now);
-        versioned.map(|(record, dot)| (record, Version::New(dot))).map_err(StoreError::Rejected)
+        let versioner = Versioner::new(core, &target.table.def);
+        let previous = versioner.latest_own_dot(&priors);
+        let (record, dot) =
+            versioner.add_sibling(request, priors, author, now).map_err(StoreError::Rejected)?;
+        // Only a replica with the whole range writes under its usual actor, and it has all its own writes of the key.
+        let skips = dot.actor == previous.actor && previous.counter < dot.counter;
+        let first = if skips { previous.counter + 1 } else { dot.counter };
+        Ok((record, Version::New(DotInterval { first, ..dot.into() })))
     }
 }
 

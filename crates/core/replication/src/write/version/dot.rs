@@ -9,7 +9,7 @@ use dunlin_peers::message::SiblingWrite;
 use dunlin_peers::message::rows::PerRow;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::SiblingSet;
-use dunlin_types::{Actor, ClusterError, Dot, DotInterval, Generation, Hlc, HostId, Micros, Record};
+use dunlin_types::{Actor, ClusterError, Context, Dot, DotInterval, Generation, Hlc, HostId, Micros, Record};
 use std::sync::atomic::Ordering;
 
 /// First half of the host ids under which proposers write. It is stored, and must not change.
@@ -78,6 +78,18 @@ impl Versioner<'_> {
                 (self.paxos_dot(scope, counter, priors.iter().map(|prior| &*prior.set)), Vec::new())
             }
             Author::Load { dot } => (dot, Vec::new()),
+        }
+    }
+
+    /// Returns the highest dot of this node's usual actor that the rows have seen; its counter is 0 if there is none.
+    pub fn latest_own_dot(&self, priors: &[PriorRow<'_>]) -> Dot {
+        let latest = |seen: &Context| {
+            let own = seen.intervals().iter().rfind(|interval| interval.actor == self.actor);
+            own.map_or_else(|| seen.counter(self.actor), |interval| interval.last)
+        };
+        Dot {
+            actor: self.actor,
+            counter: priors.iter().map(|prior| latest(prior.set.seen())).max().unwrap_or(0),
         }
     }
 
