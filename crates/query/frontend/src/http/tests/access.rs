@@ -27,9 +27,9 @@ fn each_request_needs_a_current_login() {
         // Requests without a statement are recorded too, and never under the login of an earlier one.
         client.expect(400, "GET unknown/a", &reader, "").await;
         client.expect(403, "DELETE kv/a", &[("Origin", "https://other.example")], "").await;
-        client.expect(400, "PUT kv/a?ttl=-1", &reader, "").await;
+        client.expect(400, "GET kv/a?consistency=any", &reader, "").await;
         let records = audit::take(&node, AuditStream::Rejected);
-        let outcomes = ["reader INVALID", "- UNAUTHORIZED", "reader INVALID INSERT"];
+        let outcomes = ["reader INVALID", "- UNAUTHORIZED", "reader INVALID SELECT"];
         assert_eq!(records.len(), outcomes.len(), "{records:?}");
         assert!(
             records.iter().zip(outcomes).all(|(record, outcome)| record.contains(outcome)),
