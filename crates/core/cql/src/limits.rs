@@ -29,6 +29,8 @@ pub const CONDITION_BYTES_MAX: usize = 64 << 20;
 pub const VALUE_TEXT_BYTES_MAX: usize = 128 << 20;
 /// Maximum total number of fields that the tuples and user-defined types of one statement omit.
 pub const OMITTED_FIELDS_MAX: usize = 1 << 20;
+/// Maximum number of objects around a member of a document.
+pub const DOCUMENT_DEPTH_MAX: usize = 16;
 /// Maximum length of a keyspace name, in bytes.
 pub const NAME_BYTES_MAX: usize = 48;
 /// Maximum length of a role name, in bytes. Tools that issue credentials generate long names.

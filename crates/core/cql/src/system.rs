@@ -10,6 +10,22 @@ pub const DEFAULT_KEYSPACE: &str = "dunlin";
 pub const DEFAULT_TABLE: &str = "kv";
 /// The table of binary values that every new cluster has in the default keyspace.
 pub const DEFAULT_BLOB_TABLE: &str = "blobs";
+/// The table of JSON documents that every new cluster has in the default keyspace.
+pub const DEFAULT_DOCUMENT_TABLE: &str = "docs";
+/// The table of counters that every new cluster has in the default keyspace.
+pub const DEFAULT_COUNTER_TABLE: &str = "counts";
+/// The map in which a table of documents stores their members.
+pub const MEMBERS_COLUMN: &str = "$members";
+/// The pseudo-column through which statements read and write that map as JSON.
+pub const DOCUMENT_COLUMN: &str = "document";
+
+/// The statements that give a cluster the default tables which it lacks.
+pub const CREATE_DEFAULT_TABLES: [&str; 4] = [
+    "CREATE TABLE IF NOT EXISTS dunlin.kv (key text PRIMARY KEY, value text) WITH conflicts = 'siblings'",
+    "CREATE TABLE IF NOT EXISTS dunlin.blobs (key text PRIMARY KEY, value blob) WITH conflicts = 'siblings'",
+    "CREATE TABLE IF NOT EXISTS dunlin.docs (key text PRIMARY KEY, \"$members\" map<text, text>) WITH conflicts = 'siblings'",
+    "CREATE TABLE IF NOT EXISTS dunlin.counts (key text PRIMARY KEY, value counter) WITH conflicts = 'siblings'",
+];
 
 /// The definitions of the system tables, separated by empty lines: a one-line comment and a `CREATE TABLE` statement
 /// that declares the columns in the order of `SELECT *`. The first column is the partition key.

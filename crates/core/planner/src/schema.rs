@@ -24,8 +24,8 @@ use dunlin_cql::system::DEFAULT_KEYSPACE;
 use dunlin_types::schema::{ColumnError, Replication, Schema, SchemaStamp};
 use dunlin_types::{ErrorCode, KeyspaceDef, TableDef, TableId};
 
-/// Returns the schema of a newly bootstrapped cluster: keyspace `dunlin` with the tables `kv` and `blobs`. `table` is
-/// the id of `kv`, from which the other is derived.
+/// Returns the schema of a newly bootstrapped cluster: keyspace `dunlin` with the default tables. `table` is
+/// the id of `kv`, from which the others are derived.
 pub fn default_schema(stamp: SchemaStamp, table: u64, replication_factor: u32) -> Schema {
     let mut schema = Schema::default();
     let keyspace = new_keyspace(DEFAULT_KEYSPACE.to_owned(), replication_factor);
@@ -34,6 +34,11 @@ pub fn default_schema(stamp: SchemaStamp, table: u64, replication_factor: u32) -
         schema.set_table(DEFAULT_KEYSPACE, &def.name.clone(), stamp, Some(def));
     }
     schema
+}
+
+/// Returns whether a new cluster has a table of this name.
+pub(crate) fn is_default_table_name(keyspace: &str, name: &str) -> bool {
+    keyspace == DEFAULT_KEYSPACE && default_tables(TableId(0)).iter().any(|def| def.name == name)
 }
 
 /// Returns a keyspace with `SimpleStrategy`, the default options and no id.

@@ -1,6 +1,7 @@
-//! How a node stores and compares [values](dunlin_cql::value): as keys, as the cells of a collection, as the terms
-//! of an index, and as vectors.
+//! How a node stores and compares [values](dunlin_cql::value): as keys, as the cells of a collection, as
+//! documents, as the terms of an index, and as vectors.
 
+pub mod document;
 pub mod index_term;
 pub mod key;
 pub mod multi_cell;

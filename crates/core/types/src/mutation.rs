@@ -83,7 +83,7 @@ pub enum ElementOperation {
     Clear,
     /// Sets or deletes one element.
     Set {
-        /// Path of the element's cell.
+        /// Path of the element's cell. A deletion in a `siblings` table takes all paths that begin with it.
         path: Bytes,
         /// Data of the cell; `None` deletes it.
         data: Option<Bytes>,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dunlin_types::partition::key::{self, STATICS};
-use dunlin_types::record::row::{RawColumn, RawRow, Row, is_single_cell, single_cell};
+use dunlin_types::record::row::{RawColumn, RawRow, Row, RowCell, is_single_cell, single_cell};
 use dunlin_types::record::{Origin, RawValue};
 use dunlin_types::schema::{ColumnId, MARKER};
 use dunlin_types::{Context, Key, Micros, RecordValue, TableDef};
@@ -82,7 +82,7 @@ impl RowWrite {
     }
 
     /// Returns whether the write deletes the row, a column or an element without a context that names their versions.
-    /// Replacing a collection by other elements is an overwrite, and does not count.
+    /// Replacing a collection or a member of a document is an overwrite, and does not count.
     pub fn is_blind_deletion(&self, table: &TableDef) -> bool {
         if self.context.is_some() {
             return false;
@@ -96,9 +96,11 @@ impl RowWrite {
         row.cells().chunk_by(|a, b| a.column == b.column).any(|cells| {
             // The tombstones of a key column hold the written form of its value.
             let is_key = table.column_by_id(cells[0].column).is_some_and(|column| column.kind.is_key());
-            let deleted = cells.iter().filter(|cell| cell.value.data.is_none()).count();
-            let is_overwrite = cells[0].path.is_empty() && deleted < cells.len();
-            deleted > 0 && !is_overwrite && !is_key
+            let is_deleted = |(at, cell): (usize, &RowCell)| {
+                let is_set = |next: &RowCell| next.value.data.is_some() && next.path.starts_with(&cell.path);
+                cell.value.data.is_none() && !cells.get(at + 1).is_some_and(is_set)
+            };
+            !is_key && cells.iter().enumerate().any(is_deleted)
         })
     }
 

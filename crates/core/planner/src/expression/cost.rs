@@ -13,7 +13,7 @@ pub(super) const EXACT_CALL: u64 = 2000;
 /// Cost of taking a value with elements apart or putting it together, for each byte.
 pub(super) const ELEMENTS_PER_BYTE: u64 = 8;
 /// Cost of reading or writing JSON, for each byte of the input.
-pub(super) const JSON_PER_BYTE: u64 = 16;
+pub(crate) const JSON_PER_BYTE: u64 = 16;
 
 /// Returns whether a type is a number of arbitrary precision.
 pub(super) fn is_exact(ty: &ColumnType) -> bool {

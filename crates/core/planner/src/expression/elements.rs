@@ -164,6 +164,11 @@ impl Typer<'_> {
     }
 
     pub(super) fn element(&mut self, collection: &Term, key: &Term) -> PlanResult<Typed> {
+        if let Term::Column(name) = collection
+            && self.named_members(name).is_some()
+        {
+            return self.document_member(name, key);
+        }
         let (arguments, result) = self.subscript(collection, [key])?;
         Ok(apply(Access(Accessor::Element), arguments, result))
     }

@@ -13,7 +13,7 @@ use super::json::{self, cassandra_text};
 use super::types::{MappedAddress, is_meaningless, is_number, is_text};
 use crate::error::{PlanResult, function_failure, invalid, too_large};
 use crate::meter::Meter;
-use crate::value::similarity;
+use crate::value::{document, similarity};
 use bytes::Bytes;
 use collection::{Accessor, CollectionFunction};
 use dunlin_cql::syntax::term::Operator;
@@ -56,6 +56,8 @@ pub(crate) enum NativeFunction {
     Similarity(Similarity),
     ToJson,
     FromJson(MappedAddress),
+    /// Takes the map of a document and a JSON pointer. Returns the JSON of that member.
+    Document,
     MaskNull,
     MaskDefault,
     MaskReplace,
@@ -117,7 +119,7 @@ impl Overload {
             Function::Collection(_) => 2,
             Function::MaskInner | Function::MaskOuter | Function::MaskHash => 4,
             Function::Build | Function::BuildFields | Function::Reinterpret => cost::ELEMENTS_PER_BYTE,
-            Function::ToJson | Function::FromJson(_) => cost::JSON_PER_BYTE,
+            Function::ToJson | Function::FromJson(_) | Function::Document => cost::JSON_PER_BYTE,
         };
 
         cost::CALL + per_byte * bytes as u64
@@ -158,6 +160,9 @@ impl Overload {
                 json::NonFinite::Null,
             )?
             .into(),
+            (Function::Document, [map, pointer]) => {
+                return document::to_json(&parameters[0], map.as_ref(), pointer.as_deref());
+            }
             (Function::MaskDefault, _) => {
                 let value = mask::default_value(result)?;
                 // It counts like as many null fields as have its size.

@@ -11,6 +11,7 @@ use super::tree::{AggregateCall, Expression, ExpressionNode, TokenCall};
 use super::typer::{Typed, Typer, apply, argument_name};
 use super::types::is_number;
 use crate::error::{PlanError, PlanResult, invalid, unknown_column};
+use crate::value::document;
 use dunlin_cql::syntax::literal::Literal;
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::syntax::term::Term;
@@ -63,6 +64,7 @@ impl<'a> Typer<'a> {
 
     /// Returns the index of a column, and records that it is read.
     pub(super) fn select_column(&mut self, name: &str) -> PlanResult<usize> {
+        let name = self.named_members(name).map_or(name, |members| &members.name);
         let at = self.columns.iter().position(|column| column.name == name);
         let at = at.ok_or_else(|| unknown_column(self.table, self.columns, name))?;
         let Some(selection) = &mut self.selection else {
@@ -74,9 +76,31 @@ impl<'a> Typer<'a> {
         Ok(at)
     }
 
+    /// Returns the map that `name` stands for, if that is the pseudo-column of a table of documents.
+    pub(super) fn named_members(&self, name: &str) -> Option<&'a ColumnDef> {
+        document::named_members(self.table?, name)
+    }
+
     pub(super) fn column_value(&mut self, name: &str) -> PlanResult<Typed> {
+        if self.named_members(name).is_some() {
+            return self.document_member(name, &Literal::Text(String::new()).into());
+        }
         let at = self.select_column(name)?;
         Ok(self.column_at(at))
+    }
+
+    /// Checks `document[pointer]`.
+    pub(super) fn document_member(&mut self, name: &str, pointer: &Term) -> PlanResult<Typed> {
+        let at = self.select_column(name)?;
+        // As for the key of a map, the rules for values apply.
+        let selection = self.selection.take();
+        let pointer = self.check(pointer, &format!("key({name})"), &ColumnType::Text);
+        self.selection = selection;
+        Ok(apply(
+            Function::Document,
+            vec![self.column_at(at), (pointer?, ColumnType::Text)],
+            ColumnType::Text,
+        ))
     }
 
     /// Returns the expression for the value of the column with index `at`.
@@ -169,6 +193,15 @@ impl<'a> Typer<'a> {
     pub(super) fn cell_times(&mut self, function: &str, arguments: &[Term]) -> PlanResult<Typed> {
         let [term] = arguments else { return Err(not_a_column(function)) };
         let kind = if function == "ttl" { CellTime::Ttl } else { CellTime::WriteTime };
+        // A document lives as long as its last member, and was written with its latest.
+        if let Term::Column(name) = term
+            && let Some(members) = self.named_members(name)
+        {
+            return match kind {
+                CellTime::Ttl => self.row_ttl(arguments),
+                CellTime::WriteTime => self.cell_times("maxwritetime", &[Term::Column(members.name.clone())]),
+            };
+        }
         let times = times(function, kind, &self.infer_selected(term)?.0)?;
         let (reduction, result) = match function {
             _ if times.1.is_scalar() => return Ok(times),

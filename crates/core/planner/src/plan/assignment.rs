@@ -5,12 +5,14 @@ use crate::expression::function::is_addable;
 use crate::expression::{Environment, Expression, Typer};
 use crate::meter::Meter;
 use crate::operation::{Addition, ListChange, ListOperation};
+use crate::value::document::{self, DocumentEdit};
 use crate::value::multi_cell::{set_entry, set_field};
 use bytes::Bytes;
 use dunlin_cql::syntax::literal::Literal;
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::syntax::statement::{ColumnPart, ColumnUpdate};
 use dunlin_cql::syntax::term::Term;
+use dunlin_cql::system::DOCUMENT_COLUMN;
 use dunlin_cql::value::elements;
 use dunlin_types::BoundValue;
 use dunlin_types::mutation::{Cells, ElementChange, ElementOperation};
@@ -47,6 +49,8 @@ enum AssignmentKind {
     },
     /// Sets or deletes the field at a position.
     Field(usize),
+    /// Writes JSON to the member of a document that a JSON pointer names.
+    Document(DocumentEdit, Expression),
 }
 
 impl Assignment {
@@ -77,6 +81,9 @@ impl Assignment {
             (ColumnUpdate::Set(term), _) => (AssignmentKind::Set, term),
             (ColumnUpdate::SetPart(part, term), _) => {
                 return Assignment::part(typer, column, part, Some(term));
+            }
+            (ColumnUpdate::AddToPart(..), _) => {
+                return Err(rejected(column, "an element or field can only be set or deleted"));
             }
             (ColumnUpdate::Add(term), List(_) | Set(_) | Map(_)) => (AssignmentKind::Add, term),
             (ColumnUpdate::Subtract(term), ty @ (List(_) | Set(_))) => {
@@ -155,6 +162,31 @@ impl Assignment {
         Ok(Assignment { column: column.clone(), kind, value })
     }
 
+    /// Types a change of a document or of a `part` of it. `members` is its map.
+    pub fn document(
+        typer: &mut Typer<'_>,
+        members: &ColumnDef,
+        edit: DocumentEdit,
+        part: Option<&ColumnPart>,
+        json: &Term,
+    ) -> PlanResult<Assignment> {
+        let root = Literal::Text(String::new()).into();
+        let pointer = match part {
+            None => &root,
+            Some(ColumnPart::Element(pointer)) => pointer,
+            Some(ColumnPart::Field(_)) => {
+                return Err(invalid("name a member by its path, as in document['/cart/milk']"));
+            }
+        };
+        let pointer = typer.value(pointer, &format!("key({DOCUMENT_COLUMN})"), &ColumnType::Text)?;
+        let value = typer.value(json, DOCUMENT_COLUMN, &ColumnType::Text)?;
+        Ok(Assignment { column: members.clone(), kind: AssignmentKind::Document(edit, pointer), value })
+    }
+
+    pub fn edits_document(&self) -> bool {
+        matches!(self.kind, AssignmentKind::Document(..))
+    }
+
     /// Returns whether the change names a list element by its index.
     pub fn has_list_index(&self) -> bool {
         matches!((&self.kind, &self.column.ty), (AssignmentKind::Element { .. }, ColumnType::List(_)))
@@ -175,7 +207,9 @@ impl Assignment {
         self.value.is_deterministic()
             && match &self.kind {
                 AssignmentKind::SetFields(fields) => fields.iter().all(Assignment::is_deterministic),
-                AssignmentKind::Element { key, .. } => key.is_deterministic(),
+                AssignmentKind::Element { key, .. } | AssignmentKind::Document(_, key) => {
+                    key.is_deterministic()
+                }
                 _ => true,
             }
     }
@@ -202,7 +236,7 @@ impl Assignment {
             absent => (None, matches!(absent, BoundValue::Unset)),
         };
         row.check_size(value.as_ref())?;
-        if !matches!(self.kind, AssignmentKind::Element { .. }) {
+        if !matches!(self.kind, AssignmentKind::Element { .. } | AssignmentKind::Document(..)) {
             hold_elements(column, value.as_ref(), environment.meter)?;
         }
 
@@ -213,6 +247,13 @@ impl Assignment {
                 _ => return Err(rejected(column, "an index or key cannot be null or unset")),
             },
             _ if is_unset => {}
+            (AssignmentKind::Document(edit, pointer), json) => {
+                let pointer = pointer.evaluate(environment)?;
+                let pointer =
+                    if let BoundValue::Value(pointer) = &pointer { Some(&pointer[..]) } else { None };
+                let (bytes_max, meter) = (row.value_bytes_max, environment.meter);
+                row.extend(column, document::edit(*edit, pointer, json.as_deref(), bytes_max, meter)?);
+            }
             (AssignmentKind::Set, value) => row.set(column, value)?,
             (AssignmentKind::SetFields(fields), _) => {
                 row.set(column, None)?;

@@ -6,6 +6,7 @@ use crate::error::{PlanError, PlanResult, field_position, invalid};
 use crate::expression::condition::{ColumnCondition, RowCondition, TestedPart, items};
 use crate::expression::{Environment, Expression, Typer};
 use crate::operation::CasOperation;
+use crate::value::document::named_members;
 use bytes::Bytes;
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::syntax::statement::{
@@ -72,7 +73,10 @@ impl PreparedIf {
             IfClause::NotExists => PreparedIf::NotExists,
             IfClause::Exists => PreparedIf::Exists,
             IfClause::Context { column: name, token } => {
-                let named = name.as_ref().map(|name| column(table, name)).transpose()?;
+                let named = name
+                    .as_ref()
+                    .map(|name| named_members(table, name).map_or_else(|| column(table, name), Ok))
+                    .transpose()?;
                 PreparedIf::context(typer, named.map(|column| column.kind), token)?
             }
             IfClause::Columns(conditions) => {

@@ -3,7 +3,8 @@
 use super::wording::ErrorWording;
 use crate::error::{PlanResult, invalid, unknown_column};
 use crate::expression::{FunctionSources, MappedAddress, TypedMarker};
-use crate::schema::system_tables;
+use crate::schema::{is_default_table_name, system_tables};
+use crate::value::document::named_members;
 use dunlin_cql::limits::PAGE_ROWS_DEFAULT;
 use dunlin_cql::syntax::lexer::shorten;
 use dunlin_cql::syntax::name::{Quoted, TableName};
@@ -137,6 +138,11 @@ impl<'a> Planner<'a> {
         }
         self.keyspace(keyspace)?;
         let names = self.schema.tables().filter(|def| def.keyspace == keyspace).map(|def| def.name.as_str());
+        if is_default_table_name(keyspace, &name.table) {
+            let mut error = self.wording.missing("Table", keyspace, &name.table, std::iter::empty());
+            error.message += "; the command `dunlin create-tables` creates the default tables";
+            return Err(error);
+        }
         Err(self.wording.missing("Table", keyspace, &name.table, names))
     }
 }
@@ -154,7 +160,12 @@ pub(super) fn system_table(
 
 /// Looks up a column by name.
 pub(super) fn column<'t>(table: &'t TableDef, name: &str) -> PlanResult<&'t ColumnDef> {
-    table.column(name).ok_or_else(|| unknown_column(Some(table), table.columns(), name))
+    table.column(name).ok_or_else(|| match named_members(table, name) {
+        Some(_) => invalid(
+            "a document can only be selected, set or changed: find it by its key, and test it with IF EXISTS or IF CONTEXT",
+        ),
+        None => unknown_column(Some(table), table.columns(), name),
+    })
 }
 
 /// Formats column names as `a, b`.

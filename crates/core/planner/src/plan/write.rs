@@ -8,6 +8,8 @@ use super::restrictions::Restrictions;
 use super::using::{self, declare};
 use crate::error::{PlanResult, invalid, missing_key};
 use crate::expression::Typer;
+use crate::value::document::{DocumentEdit, named_members};
+use dunlin_cql::syntax::literal::Literal;
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::syntax::statement::{
     Bindable, ColumnUpdate, Comparison, Predicate, UsingOptions, WriteAction, WriteStatement,
@@ -87,16 +89,24 @@ impl Planner<'_> {
                 (WriteEffect::InsertJson { document, default_unset }, Restrictions::default())
             }
             WriteAction::Update { assignments, relations } => {
-                let typed = assignments
-                    .iter()
-                    .map(|(name, update)| Assignment::update(&mut typer, column(table, name)?, update));
+                let typed =
+                    assignments.iter().map(|(name, update)| assignment(table, &mut typer, name, update));
                 let effect = WriteEffect::Update(sorted(typed.collect::<PlanResult<_>>()?));
+                if assignments.len() > 1 && effect.assignments().iter().any(Assignment::edits_document) {
+                    return Err(invalid(
+                        "a statement can change a document only once: combine the changes in one patch, or use a batch",
+                    ));
+                }
                 (effect, Restrictions::new(table, &mut typer, &relations)?)
             }
             WriteAction::Delete { columns, relations } => {
-                let typed = columns
-                    .iter()
-                    .map(|(name, part)| Assignment::delete(&mut typer, column(table, name)?, part.as_ref()));
+                let typed = columns.iter().map(|(name, part)| match named_members(table, name) {
+                    Some(members) => {
+                        let null = &Literal::Null.into();
+                        Assignment::document(&mut typer, members, DocumentEdit::Replace, part.as_ref(), null)
+                    }
+                    None => Assignment::delete(&mut typer, column(table, name)?, part.as_ref()),
+                });
                 let typed = sorted(typed.collect::<PlanResult<_>>()?);
                 let effect = if typed.is_empty() { WriteEffect::Delete } else { WriteEffect::Update(typed) };
                 (effect, Restrictions::new(table, &mut typer, &relations)?)
@@ -126,6 +136,30 @@ impl Planner<'_> {
     }
 }
 
+/// Types an item of a `SET` clause, or a value of an `INSERT`.
+fn assignment(
+    table: &TableDef,
+    typer: &mut Typer<'_>,
+    name: &str,
+    update: &ColumnUpdate,
+) -> PlanResult<Assignment> {
+    let Some(members) = named_members(table, name) else {
+        return Assignment::update(typer, column(table, name)?, update);
+    };
+    let (edit, part, json) = match update {
+        ColumnUpdate::Set(json) => (DocumentEdit::Replace, None, json),
+        ColumnUpdate::SetPart(part, json) => (DocumentEdit::Replace, Some(part), json),
+        ColumnUpdate::Add(json) => (DocumentEdit::Merge, None, json),
+        ColumnUpdate::AddToPart(part, json) => (DocumentEdit::Merge, Some(part), json),
+        ColumnUpdate::Subtract(_) | ColumnUpdate::Prepend(_) => {
+            return Err(invalid(
+                "a document is patched with document += 'JSON', in which null removes a member",
+            ));
+        }
+    };
+    Assignment::document(typer, members, edit, part, json)
+}
+
 fn insert(
     table: &TableDef,
     typer: &mut Typer<'_>,
@@ -143,12 +177,11 @@ fn insert(
     let mut restrictions = Restrictions::default();
     let mut assignments = Vec::new();
     for (name, value) in names.iter().zip(values) {
-        let column = column(table, name)?;
-        match column.kind {
-            ColumnKind::Static | ColumnKind::Regular => {
-                assignments.push(Assignment::update(typer, column, &ColumnUpdate::Set(value))?)
+        match table.column(name).filter(|column| column.kind.is_key()) {
+            Some(key) => {
+                restrictions.add(table, typer, key, &Predicate::Compare(Comparison::Equal, value))?
             }
-            _ => restrictions.add(table, typer, column, &Predicate::Compare(Comparison::Equal, value))?,
+            None => assignments.push(assignment(table, typer, name, &ColumnUpdate::Set(value))?),
         }
     }
 

@@ -43,6 +43,19 @@ pub(crate) fn set_entry(key_type: &ColumnType, key: &[u8], mut data: Option<Byte
     ElementOperation::Set { path: path.into(), data }
 }
 
+/// Deletes the entries of a map whose text keys begin with `prefix`. Only for a `siblings` table.
+pub(crate) fn remove_text_prefix(prefix: &str) -> ElementOperation {
+    let mut path = Vec::with_capacity(prefix.len() + 2);
+    encode_ordered(&ColumnType::Text, prefix.as_bytes(), &mut path);
+    path.truncate(text_prefix(&path).len());
+    ElementOperation::Set { path: path.into(), data: None }
+}
+
+/// Returns the path of a text key without its end. The paths of all keys that begin with that text begin with it.
+pub(crate) fn text_prefix(path: &[u8]) -> &[u8] {
+    path.strip_suffix(&[0, 0]).unwrap_or(path)
+}
+
 /// Splits the data of an entry into key and value. Requires [`keeps_key_in_data`].
 pub(crate) fn split_entry(data: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut reader = ByteReader::from_slice(data);

@@ -4,6 +4,7 @@ use crate::error::QueryError;
 use crate::row_state::RowState;
 use bytes::Bytes;
 use dunlin_planner::PlanError;
+use dunlin_planner::value::document::{alternatives, members_column};
 use dunlin_planner::value::multi_cell::{assemble_block, has_live_element, ordered_cells};
 use dunlin_types::cluster_time::UNCONFIRMED_TIME;
 use dunlin_types::codec::DecodeError;
@@ -183,8 +184,9 @@ impl RowDecoder<'_> {
         record: &[u8],
         matches: impl Fn(&LiveCells) -> bool,
     ) -> Result<(), DecodeError> {
-        // Only a context and several stored rows need the whole record decoded.
+        // Only a context, a document and several stored rows need the whole record decoded.
         let single = match latest_value(record)? {
+            None if members_column(self.table).is_some() => None,
             None => only_sibling(record)?,
             view => view,
         };
@@ -226,6 +228,9 @@ impl RowDecoder<'_> {
 
         // A context covers all siblings, so with one the filter keeps all of them or none.
         let mut siblings = cells.into_rows(self.now);
+        if let Some(members) = members_column(self.table) {
+            siblings = alternatives(siblings, members.id, self.now);
+        }
         siblings.retain(|sibling| {
             let Some(cells) = self.cells_of_row(sibling).filter(|cells| self.needs_context || matches(cells))
             else {

@@ -160,21 +160,35 @@ impl StatementParser<'_> {
 
     fn assignment(&mut self) -> ParseResult<(String, ColumnUpdate)> {
         let (column, part) = self.column_with_part()?;
-        let update = if let (None, &TokenKind::Symbol(symbol @ ("+=" | "-="))) = (&part, &self.current.kind) {
-            self.advance()?;
-            if symbol == "+=" {
-                ColumnUpdate::Add(self.term()?)
-            } else {
-                ColumnUpdate::Subtract(self.term()?)
+        let update = if self.advance_if(self.current.kind == TokenKind::Symbol("+="))? {
+            match part {
+                Some(part) => ColumnUpdate::AddToPart(part, self.term()?),
+                None => ColumnUpdate::Add(self.term()?),
             }
+        } else if self.advance_if(part.is_none() && self.current.kind == TokenKind::Symbol("-="))? {
+            ColumnUpdate::Subtract(self.term()?)
         } else {
             self.expect_symbol("=")?;
             match part {
-                Some(part) => ColumnUpdate::SetPart(part, self.term()?),
+                Some(part) => self.assigned_part(&column, part)?,
                 None => self.assigned_value(&column)?,
             }
         };
         Ok((column, update))
+    }
+
+    /// Parses what follows `column[key] =` or `column.field =`.
+    fn assigned_part(&mut self, column: &str, part: ColumnPart) -> ParseResult<ColumnUpdate> {
+        if !self.is_column(column) || self.peek() != TokenKind::Symbol("[") {
+            return Ok(ColumnUpdate::SetPart(part, self.term()?));
+        }
+        if self.column_with_part()?.1.as_ref() != Some(&part) {
+            return Err(
+                self.error("the element must be the same constant on both sides: or write c[key] += value")
+            );
+        }
+        self.expect_symbol("+")?;
+        Ok(ColumnUpdate::AddToPart(part, self.term()?))
     }
 
     /// Parses what follows `column =`: a sum whose first or last operand may be the column itself.

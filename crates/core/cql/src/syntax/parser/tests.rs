@@ -128,6 +128,7 @@ fn write() -> BoxedStrategy<WriteStatement> {
         value().prop_map(ColumnUpdate::Subtract),
         value().prop_map(ColumnUpdate::Prepend),
         (part(), value()).prop_map(|(part, value)| ColumnUpdate::SetPart(part, value)),
+        (value(), value()).prop_map(|(key, value)| ColumnUpdate::AddToPart(ColumnPart::Element(key), value)),
     ];
     let action = prop_oneof![
         cells().prop_map(|cells| {

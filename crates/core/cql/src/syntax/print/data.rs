@@ -55,6 +55,7 @@ fn assignment(column: &str, update: &ColumnUpdate) -> impl Display {
         ColumnUpdate::Subtract(value) => write!(f, "{column} -= {value}"),
         ColumnUpdate::Prepend(value) => write!(f, "{column} = {value} + {column}"),
         ColumnUpdate::SetPart(part, value) => write!(f, "{column}{part} = {value}"),
+        ColumnUpdate::AddToPart(part, value) => write!(f, "{column}{part} += {value}"),
     })
 }
 

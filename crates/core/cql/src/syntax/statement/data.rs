@@ -111,6 +111,8 @@ pub enum ColumnUpdate {
     Prepend(Term),
     /// `c[key] = value` or `c.field = value`.
     SetPart(ColumnPart, Term),
+    /// `c[key] = c[key] + value` or `c[key] += value`.
+    AddToPart(ColumnPart, Term),
 }
 
 /// An element or field of a column.

@@ -15,6 +15,7 @@ mod folded;
 pub mod list;
 mod merge;
 mod raw;
+mod removals;
 mod write;
 
 pub use cells::{Row, RowCell};
@@ -23,3 +24,4 @@ pub(super) use encode::{AsRawCell, encode_insert, encode_sorted, put_insert};
 pub(super) use merge::{merge_encoded, overwrites};
 pub(in crate::record) use raw::shared_prefix;
 pub use raw::{RawCell, RawColumn, RawElements, RawRow, is_single_cell, single_cell};
+pub(in crate::record) use removals::Removals;

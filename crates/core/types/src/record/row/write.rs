@@ -3,11 +3,11 @@
 use super::cells::{Row, RowCell};
 use super::list;
 use super::merge::{reconcile, sort_unique};
+use super::removals::Removals;
 use crate::mutation::{ElementChange, ElementOperation};
 use crate::record::value::{Origin, RecordValue};
 use crate::time::{Hlc, Micros};
 use bytes::Bytes;
-use std::collections::BTreeSet;
 
 impl RowCell {
     fn new(column: u16, path: Bytes, origin: Origin, mut value: RecordValue) -> RowCell {
@@ -72,17 +72,19 @@ impl Row {
         last_first: impl Iterator<Item = (&'a [(u16, Option<Bytes>)], &'a [ElementChange], Option<Micros>)>,
     ) -> Row {
         let mut all = Vec::new();
-        let mut cleared = BTreeSet::new();
+        let mut removed = Removals::default();
         let mut writes = last_first.peekable();
-        while let Some((cells, elements, expires)) = writes.next() {
-            let mut cells = Row::from_cells(Origin::Client, Micros(0), expires, cells).cells;
-            let kept = elements.iter().filter(|change| !cleared.contains(&change.column));
+        while let Some((columns, elements, expires)) = writes.next() {
+            let mut cells = Row::from_cells(Origin::Client, Micros(0), expires, columns).cells;
+            let kept = elements.iter().filter(|change| !removed.cover(change.column, change.parts().0));
             cells
                 .extend(kept.map(|change| RowCell::from_element(change, Origin::Client, Micros(0), expires)));
             sort_unique(&mut cells, |new, old| new.rank() > old.rank());
 
             if writes.peek().is_some() {
-                cleared.extend(cells.iter().filter(|cell| cell.path.is_empty()).map(|cell| cell.column));
+                let removals = elements.iter().filter(|change| change.parts().1.is_none());
+                removed.extend(removals.map(|change| (change.column, change.parts().0)));
+                removed.extend(columns.iter().map(|(column, _)| (*column, &[][..])));
             } else if all.is_empty() {
                 return Row { cells, ..Row::default() };
             }

@@ -7,6 +7,7 @@ mod budget;
 mod conditions;
 mod counters;
 mod deletions;
+mod documents;
 mod elements;
 mod if_context;
 mod limits;
