@@ -167,7 +167,7 @@ fn create_table(context: ChangeContext<'_>, def: TableDef) -> PlanResult<SchemaO
             || !user_types::has_current_copies(schema),
         "invariant L7: a new table gets the latest definitions of its user types"
     );
-    let def = TableDef { has_paxos_table: def.has_counters(), ..def };
+    let def = TableDef { has_paxos_table: def.has_paxos_counters(), ..def };
     Ok(context.with_table(indexes::assign_ids_and_names(schema, def, context.stamp)))
 }
 

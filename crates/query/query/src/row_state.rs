@@ -5,7 +5,7 @@
 //! only what a read shows, which neither repair nor compaction changes.
 
 use dunlin_types::codec::DecodeError;
-use dunlin_types::record::row::{Row, RowCell};
+use dunlin_types::record::row::{Row, RowCell, counter};
 use dunlin_types::record::{RemainingCells, SiblingSet};
 use dunlin_types::{Dot, Micros, Record, TableDef};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -86,6 +86,15 @@ impl RowState {
         for (_, cell) in cells.mapped.iter().filter(|(_, cell)| is_live(table, cell, now)) {
             digest.add_cell(cell);
             oldest = Some(oldest.map_or(cell.value.written, |oldest| oldest.min(cell.value.written)));
+        }
+        // A deletion can lower a counter by an offset alone.
+        if oldest.is_some() && table.has_counters() {
+            let offsets = cells
+                .mapped
+                .iter()
+                .map(|(_, cell)| cell)
+                .filter(|cell| counter::is_offset(&cell.path) && !table.columns.is_dropped(cell.column));
+            offsets.for_each(|cell| digest.add_cell(cell));
         }
 
         let Some((deleted, oldest)) = deleted.zip(oldest) else {

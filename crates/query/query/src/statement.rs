@@ -54,7 +54,7 @@ impl PlannedStatement {
         }
     }
 
-    /// Gives a conditional statement or counter write a request id if it has none and accepts one, so that an error
+    /// Gives a write that Paxos decides a request id if it has none and accepts one, so that an error
     /// can name the id for a retry. The ids are UUIDs of version 7, which keeps their receipts in time order.
     pub fn ensure_request_id(&mut self, runtime: &dyn Runtime) {
         let writes = match &mut *self.operation {
@@ -89,8 +89,7 @@ impl PlannedStatement {
                     [change] if write.cas.is_none() => row_hash(partition, change),
                     _ => None,
                 };
-                let is_unordered = write.cas.is_some()
-                    && (write.is_increment() || write.is_conditional() && write.request.is_some());
+                let is_unordered = write.is_increment() || write.is_conditional() && write.request.is_some();
                 Some(TouchedKey { partition, row, is_unordered })
             }
             _ => None,
@@ -105,7 +104,7 @@ pub struct TouchedKey {
     pub partition: u64,
     /// Hash of the row; `None` for the whole partition.
     pub row: Option<u64>,
-    /// Whether the statement may share a Paxos round with others of this kind. Increments commute, and a conditional
+    /// Whether the statement may run beside others of this kind, or share a Paxos round with them. Increments commute, and a conditional
     /// statement with a request id cannot rely on its position, because it may be retried.
     pub is_unordered: bool,
 }

@@ -307,12 +307,16 @@ async fn replan_batch(
     Ok(is_truncated)
 }
 
-/// Decides the write to each partition on its own. Receipts belong to a partition, so the writes can share a request id.
+/// Applies the write to each partition on its own. A request id counts for one partition, so the writes can share it.
 async fn counter_batch(services: &ClientServices, batch: BatchOperation) -> Result<QueryResult, QueryError> {
     let id = batch.writes[0].request.filter(|id| batch.writes.iter().all(|write| write.request == Some(*id)));
-    let execute = |mut write| async move {
+    let execute = |mut write: WriteOperation| async move {
         let started = services.runtime().mono();
-        cas::execute(services, &mut write, started).await.map(drop)
+        if write.cas.is_some() {
+            cas::execute(services, &mut write, started).await.map(drop)
+        } else {
+            put(services, &mut write, started, &mut StatementDiagnostics::new(started, false)).await.map(drop)
+        }
     };
     write_each(services, batch.writes, batch.origins, execute).await.map_err(|error| error.with_request(id))
 }

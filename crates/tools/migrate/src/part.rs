@@ -195,7 +195,7 @@ impl TablePart {
     }
 
     pub fn keeps_siblings(&self) -> bool {
-        self.table.conflicts == ConflictMode::Siblings
+        self.table.conflicts == ConflictMode::Siblings && !self.table.has_counters()
     }
 
     /// Returns the length of the shortest key of a row, which only in a compact table is less than that of the others.

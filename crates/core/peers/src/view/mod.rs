@@ -39,7 +39,7 @@ use dunlin_types::consistency::majority;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::schema::Schema;
 use dunlin_types::{
-    ClusterError, Consistency, ErrorCode, HostId, NotReadyReason, TableId, Token, TokenRange,
+    ClusterError, Consistency, ErrorCode, HostId, NotReadyReason, TableDef, TableId, Token, TokenRange,
 };
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -333,6 +333,25 @@ impl View {
         let message = format!(
             "a renewal, or a write that keeps a part of a row in a table with siblings, needs protocol revision \
              {CELL_MAP_REVISION} on every member: upgrade and start {}, or read the row and write all of it",
+            self.outdated.join(", ")
+        );
+        let error = ClusterError::new(ErrorCode::Unavailable, message);
+        Err(Box::new(ClusterError { applied: Some(WriteApplied::No), ..error }))
+    }
+
+    /// Checks that every member can keep the counters of a new table. An earlier revision would have Paxos decide those of
+    /// a `siblings` table, and miscount.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`View::check_cell_maps`].
+    pub fn check_counters(&self, table: &TableDef) -> Result<(), Box<ClusterError>> {
+        if self.revision >= CELL_MAP_REVISION || !table.has_available_counters() {
+            return Ok(());
+        }
+        let message = format!(
+            "counters with conflicts = 'siblings' need protocol revision {CELL_MAP_REVISION} on every member: \
+             upgrade and start {}, or omit conflicts",
             self.outdated.join(", ")
         );
         let error = ClusterError::new(ErrorCode::Unavailable, message);

@@ -5,7 +5,8 @@ use dunlin_cql::syntax::type_name::TypeName;
 use dunlin_types::Micros;
 use dunlin_types::schema::role::{RoleDef, Secret};
 use dunlin_types::schema::{
-    ColumnDef, ColumnError, ColumnType, Columns, FieldDef, IndexDef, KeyspaceDef, TableDef, UserType,
+    ColumnDef, ColumnError, ColumnKind, ColumnType, Columns, FieldDef, IndexDef, KeyspaceDef, TableDef,
+    UserType,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -169,6 +170,9 @@ fn check_counter_rules(table: &TableDef, added: &ColumnDef) -> Result<(), Column
     }
     if table.has_counters() != (added.ty == ColumnType::Counter) {
         return Err(ColumnError::MixedCounters);
+    }
+    if table.has_available_counters() && added.kind == ColumnKind::Static {
+        return Err(ColumnError::StaticCounter);
     }
     Ok(())
 }

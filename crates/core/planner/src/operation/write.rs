@@ -63,8 +63,11 @@ impl WriteOperation {
     /// # Errors
     ///
     /// Fails if the write deletes a range, or has several rows and the token is not empty. The static columns count
-    /// as a row.
+    /// as a row. Also fails for counters.
     pub fn set_context(&mut self, token: String) -> Result<(), PlanError> {
+        if self.table.has_counters() {
+            return Err(invalid("a context cannot be used with counters: concurrent increments add up"));
+        }
         self.contexts = contexts_of(&self.mutation.changes, token)?;
         Ok(())
     }

@@ -163,7 +163,7 @@ impl Assignment {
     /// Checks that the change is possible without Paxos.
     pub fn check_unconditional(&self) -> PlanResult<()> {
         match self.kind {
-            AssignmentKind::Sum => {
+            AssignmentKind::Sum if self.column.ty != ColumnType::Counter => {
                 Err(rejected(&self.column, "+ needs a collection, a counter or an IF clause"))
             }
             _ => Ok(()),

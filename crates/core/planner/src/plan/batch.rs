@@ -43,7 +43,8 @@ impl Planner<'_> {
             .collect::<PlanResult<_>>()?;
 
         if using.context.is_some()
-            || (using.request.is_some() && !writes.iter().any(|write| write.uses_paxos))
+            || (using.request.is_some()
+                && !writes.iter().any(|write| write.uses_paxos || write.table.has_counters()))
         {
             return Err(invalid(
                 "CONTEXT and REQUEST apply to a single key: specify them on the individual statements of \

@@ -55,6 +55,10 @@ impl PreparedWrite {
                 "STRICT cannot be used with consistency level ANY, which a hint meets: use ONE",
             ));
         }
+        // A batch is not checked like a single statement.
+        if consistency == Consistency::Any && table.has_available_counters() {
+            self.check_consistency(planner)?;
+        }
 
         let Some(partition) = first else { return Ok(Operation::Nothing) };
         check_key_lengths(table, &partition, &builder.changes)?;
@@ -80,8 +84,8 @@ impl PreparedWrite {
     /// Returns the durability of the statement, or else of its keyspace, which may change while a plan stays valid.
     fn durability(&self, planner: &Planner<'_>) -> Durability {
         self.using.durability.unwrap_or_else(|| {
-            let is_durable =
-                planner.schema.keyspace(&self.table.keyspace).is_none_or(|def| def.durable_writes);
+            let is_durable = self.table.has_counters()
+                || planner.schema.keyspace(&self.table.keyspace).is_none_or(|def| def.durable_writes);
             if is_durable { Durability::Synced } else { Durability::Buffered }
         })
     }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use dunlin_types::limits::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
 use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation};
 use dunlin_types::partition::key::{ROW, STATICS};
+use dunlin_types::record::row::counter;
 use dunlin_types::schema::{ColumnDef, ColumnKind, MARKER};
 use dunlin_types::{ConflictMode, Key, Micros, TableDef};
 use smallvec::SmallVec;
@@ -158,9 +159,13 @@ impl<'a> ChangeBuilder<'a> {
     fn push_write(&mut self, row: Bytes, changes: RowChanges) {
         let ttl_s = if self.ttl_s > 0 && changes.has_value() { self.ttl_s } else { 0 };
         let change = self.changes.len();
-        let RowChanges { cells, elements, lists, additions, .. } = changes;
+        let RowChanges { cells, mut elements, lists, additions, .. } = changes;
         for addition in additions {
-            self.additions.push(Addition { change, ..addition });
+            match counter::decode_number(&addition.value).filter(|_| self.table.has_available_counters()) {
+                Some(amount) => elements
+                    .push(ElementChange { column: addition.column, operation: counter::increment(amount) }),
+                None => self.additions.push(Addition { change, ..addition }),
+            }
         }
         for list in lists {
             self.lists.push(ListChange { change, ..list });

@@ -277,7 +277,7 @@ impl PreparedSelect {
             page_rows: session.page_rows.filter(|_| is_paged),
             fills_pages: is_native,
             page: token(using.page.as_ref(), "PAGE", values)?,
-            consistency: read_level(using, session)?,
+            consistency: read_level(using, session, &self.table)?,
             is_strict: using.is_strict || session.is_strict,
             timeout: using.timeout,
             after: token(using.after.as_ref(), "AFTER", values)?,
@@ -333,7 +333,7 @@ fn is_reversed(
 }
 
 /// Returns the consistency level of the statement, or else of the session, if it is valid for this read.
-fn read_level(using: &UsingOptions, session: &SessionState) -> PlanResult<Consistency> {
+fn read_level(using: &UsingOptions, session: &SessionState, table: &TableDef) -> PlanResult<Consistency> {
     let consistency = using.consistency.unwrap_or(session.consistency);
     if consistency == Consistency::Any {
         return Err(invalid(
@@ -342,6 +342,13 @@ fn read_level(using: &UsingOptions, session: &SessionState) -> PlanResult<Consis
     }
     if consistency.serial().is_some() && using.after.is_some() {
         return Err(invalid(format!("AFTER cannot be combined with consistency level {consistency}")));
+    }
+    if consistency.serial().is_some() && table.has_available_counters() {
+        return Err(invalid(format!(
+            "consistency level {consistency} cannot be used with counters in a siblings table, which Paxos does \
+             not order: read at {}",
+            consistency.without_paxos()
+        )));
     }
     Ok(consistency)
 }

@@ -270,7 +270,8 @@ pub(super) fn check_counter_write(statement: &WriteStatement) -> PlanResult<()> 
 pub(super) fn check_counter_options(using: &UsingOptions) -> PlanResult<()> {
     let conflicts = [
         ("TTL", using.ttl_s.is_some(), "they do not expire"),
-        ("TIMESTAMP", using.timestamp_us.is_some(), "a write gets its timestamp when it is decided"),
+        ("TIMESTAMP", using.timestamp_us.is_some(), "the server orders their writes"),
+        ("CONTEXT", using.context.is_some(), "concurrent increments add up, and never conflict"),
         ("DURABILITY buffered", using.durability == Some(Durability::Buffered), "they are always synced"),
     ];
     reject_clauses("cannot be used with counters: ", conflicts)

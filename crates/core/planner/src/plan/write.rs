@@ -204,7 +204,7 @@ impl PreparedWrite {
             has_in: restrictions.has_in(),
             layout: RowLayout::new(table, inserts_row),
             generated: generated.map(|one| one.column.id).collect(),
-            uses_paxos: condition.is_some() || table.has_counters(),
+            uses_paxos: condition.is_some() || table.has_paxos_counters(),
             restrictions,
             effect,
             condition,

@@ -6,7 +6,7 @@
 //! | map | the key, in the order-preserving encoding | the value |
 //! | user-defined type | the position of the field, in 2 bytes | the value |
 //! | list | see [`dunlin_types::record::row::list`] | a sort key, then the value |
-//! | counter | the shard: 0, or 1 and the name of a data centre | the total of the shard, in 8 bytes |
+//! | counter | the shard: 0, or 1 and the name of a data centre; or see [`counter`] | a total, in 8 bytes |
 //!
 //! If a path may not preserve the element or key as it was written, the data starts with it and its length.
 
@@ -16,7 +16,7 @@ use dunlin_types::Micros;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes};
 use dunlin_types::mutation::ElementOperation;
 use dunlin_types::record::RawValue;
-use dunlin_types::record::row::{RawElements, list};
+use dunlin_types::record::row::{RawElements, counter, list};
 use dunlin_types::schema::ColumnType;
 
 /// Maximum number of fields of a tuple that is restored from its path. This is part of the storage format.
@@ -101,9 +101,10 @@ pub fn ordered_cells<'a>(
 /// type. A set or map is written in one pass into one buffer.
 pub fn assemble_block(ty: &ColumnType, block: RawValue<'_>, now: Micros) -> Option<Bytes> {
     if *ty == ColumnType::Counter {
-        let totals =
-            live(block, now).filter_map(|(_, cell)| cell.data?.try_into().ok().map(i64::from_be_bytes));
-        return totals.reduce(i64::wrapping_add).map(|sum| Bytes::copy_from_slice(&sum.to_be_bytes()));
+        let mut elements = RawElements::new(block);
+        let all = std::iter::from_fn(|| elements.next_element().ok()?);
+        let value = counter::value(all.map(|(path, cell)| (path, cell.data.filter(|_| cell.is_live(now)))));
+        return value.map(counter::encode_number);
     }
 
     let size = block.data?.len();

@@ -5,6 +5,7 @@ use dunlin_peers::config::RETRY_AFTER_MS;
 use dunlin_peers::message::ReplicaRejection;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{KEY_BYTES_MAX, ROW_BYTES_MAX};
+use dunlin_types::schema::ColumnId;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, NotReadyReason, ReplicaOutcome, TableDef};
 
 /// Returns the error for a write whose deadline passed before it was started.
@@ -32,6 +33,13 @@ pub(crate) fn row_too_large(table: &TableDef, level: Consistency) -> Box<Cluster
         table.keyspace, table.name
     );
     not_applied(ErrorCode::TooLarge, message, level)
+}
+
+/// Returns the error for increments that would take a counter out of the range of 64 bits.
+pub(crate) fn counter_overflow(table: &TableDef, column: ColumnId, level: Consistency) -> Box<ClusterError> {
+    let name = table.column_by_id(column).map_or_else(|| column.to_string(), |column| column.name.clone());
+    let message = format!("overflow in counter {name}: it must stay within -2^63 to 2^63 - 1");
+    not_applied(ErrorCode::Invalid, message, level)
 }
 
 /// Returns the error for a write that adds an element at or below the floor of its collection.

@@ -12,11 +12,13 @@
 //! | restored or loaded | [`load`] |
 //!
 //! The other files serve several of these. `put` checks a [`mutation`] at a [`confirmed_time`], and for a `siblings` table
-//! makes a `sibling_write` of it, with a `range_delete` for each range. Before `version`, a request id is looked up in
-//! `dedup`, and a write that depends on the stored row has a `read_before_write`. `fold` runs in the background.
+//! makes a `sibling_write` of it, with a `counter_write` for each row of counters and a `range_delete` for each range.
+//! Before `version`, a request id is looked up in `dedup`, and a write that depends on the stored row has a
+//! `read_before_write`. `fold` runs in the background.
 
 mod conditional;
 pub mod confirmed_time;
+mod counter_write;
 pub(crate) mod dedup;
 pub(crate) mod fold;
 pub(crate) mod latest;

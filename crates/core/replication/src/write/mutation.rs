@@ -40,14 +40,15 @@ pub(crate) fn expiry_after(ttl_s: u32, now: Micros) -> Option<Micros> {
 
 impl PutRequest {
     /// Returns the storage key to which the causal context of the outcome or error belongs. There is one if
-    /// the table has siblings, and the request changes one row, the static row, or both; the row then counts.
+    /// the table has siblings and no counters, and the request changes one row, the static row, or both; the row then counts.
     pub fn context_key(&self) -> Option<Key> {
         self.key_of(self.context_row()?).ok()
     }
 
     pub(crate) fn context_row(&self) -> Option<&Bytes> {
         let mut rows = self.mutation.changes.iter().map(row_of);
-        let last = rows.clone().max().filter(|_| self.table.conflicts == ConflictMode::Siblings)??;
+        let has_contexts = self.table.conflicts == ConflictMode::Siblings && !self.table.has_counters();
+        let last = rows.clone().max().filter(|_| has_contexts)??;
         rows.all(|row| row.is_some_and(|row| row == last || !key::is_row(row))).then_some(last)
     }
 

@@ -77,7 +77,11 @@ impl<'a> RangeReader<'a> {
         let mut deletions = PerRow::new();
         self.remaining.extend(page.cut().into_iter().flat_map(|cut| cut.remaining(&ranges)));
 
-        for (suffix, record) in page.members().iter().filter(|(_, record)| !record.is_tombstone()) {
+        let is_deleted = |record: &Record| match record {
+            Record::Siblings(set) if request.table.has_counters() => !set.has_shares(),
+            _ => record.is_tombstone(),
+        };
+        for (suffix, record) in page.members().iter().filter(|(_, record)| !is_deleted(record)) {
             let key = request.key_of(suffix)?;
             let is_named = self.named.rows.binary_search_by(|row| row.key.cmp(&key)).is_ok();
             // Every page has the static row, whether it was asked for or not.

@@ -22,11 +22,11 @@ impl PutRequest {
     pub(crate) fn sibling_write(&self, wall: Micros) -> Result<SiblingWrite, Box<ClusterError>> {
         let key = self.key()?;
         let rows: PerRow<RowWrite> = match (&self.mutation.changes[..], self.only_row()) {
-            ([change], Some(row)) => smallvec![self.row_write(key.clone(), row, &[change], wall)],
+            ([change], Some(row)) => smallvec![self.row_write(key.clone(), row, &[change], wall)?],
             _ => {
                 let mut rows = PerRow::new();
                 for (row, changes) in self.changes_by_row()? {
-                    rows.push(self.row_write(self.key_of(row)?, row, &changes, wall));
+                    rows.push(self.row_write(self.key_of(row)?, row, &changes, wall)?);
                 }
                 rows
             }
@@ -72,7 +72,16 @@ impl PutRequest {
         Ok(by_row)
     }
 
-    fn row_write(&self, key: Key, suffix: &[u8], changes: &[&Change], wall: Micros) -> RowWrite {
+    fn row_write(
+        &self,
+        key: Key,
+        suffix: &[u8],
+        changes: &[&Change],
+        wall: Micros,
+    ) -> Result<RowWrite, Box<ClusterError>> {
+        if self.table.has_counters() {
+            return self.counter_write(key, changes);
+        }
         let is_rewrite = changes.iter().any(|change| !matches!(change.kind, ChangeKind::Write { .. }));
         let mut read = Context::new();
         for context in changes.iter().filter_map(|change| change.context.as_ref()) {
@@ -104,7 +113,7 @@ impl PutRequest {
         let is_partial =
             context.as_ref().is_some_and(|read| read.last_column() > self.table.columns.last_id());
         let write = RowWrite { key, value, is_partial, is_rewrite, deleted_versions, expires, context };
-        RowWrite { is_partial: write.omits_columns(&self.table), ..write }
+        Ok(RowWrite { is_partial: write.omits_columns(&self.table), ..write })
     }
 }
 

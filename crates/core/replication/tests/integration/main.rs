@@ -8,6 +8,7 @@ mod bookkeeping;
 mod causes;
 mod cold_records;
 mod counted_hints;
+mod counters;
 mod data_centers;
 mod dedup;
 mod fanout;

@@ -148,6 +148,11 @@ pub enum ColumnError {
     /// Counters and other columns would be mixed outside the primary key.
     #[error("outside its primary key, a table has either only counters or none: use two tables")]
     MixedCounters,
+    /// A counter of a `siblings` table would be static.
+    #[error(
+        "a counter cannot be static in a table with conflicts = 'siblings': put it into a table of its own"
+    )]
+    StaticCounter,
     /// A counter of this name was dropped.
     #[error("counter {0} was dropped, so its name cannot be used again")]
     DroppedCounter(String),

@@ -261,6 +261,18 @@ impl TableDef {
         dropped.or(self.columns().last()).is_some_and(|column| column.ty == ColumnType::Counter)
     }
 
+    /// Returns whether the table has counters that Paxos decides.
+    #[inline]
+    pub fn has_paxos_counters(&self) -> bool {
+        self.conflicts == ConflictMode::LastWriteWins && self.has_counters()
+    }
+
+    /// Returns whether the table has counters that any replica can change without a majority.
+    #[inline]
+    pub fn has_available_counters(&self) -> bool {
+        self.conflicts == ConflictMode::Siblings && self.has_counters()
+    }
+
     /// Returns the column with the given id, unless it was dropped.
     pub fn column_by_id(&self, id: ColumnId) -> Option<&ColumnDef> {
         self.columns.by_id(id)

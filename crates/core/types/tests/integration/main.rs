@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test code may unwrap")]
 
 mod cell_history;
+mod counter_history;
 mod elements;
 mod folding;
 mod format6;

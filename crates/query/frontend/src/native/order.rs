@@ -74,7 +74,7 @@ impl AccessedKeys {
         let mut keys = AccessKeys::new();
         for write in writes {
             let partition = key_hash(&write.table, &write.mutation.partition);
-            if write.cas.is_some() {
+            if write.cas.is_some() || write.table.has_counters() {
                 let is_concurrent = write.is_conditional() || write.is_increment();
                 keys.push((
                     partition,

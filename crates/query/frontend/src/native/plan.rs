@@ -118,9 +118,9 @@ fn response_format(operation: &Operation, shape: ResponseFormat) -> ResponseForm
     match operation {
         Operation::Write(write) => {
             let write_type = match write.cas {
+                _ if write.table.has_counters() => WriteType::Counter,
+                Some(_) => WriteType::Cas,
                 None => WriteType::Simple,
-                Some(_) if write.is_conditional() => WriteType::Cas,
-                Some(_) => WriteType::Counter,
             };
             ResponseFormat { writes: true, write_type, returns_context: shape.columns.is_some(), ..shape }
         }
@@ -155,8 +155,9 @@ pub(super) fn apply_timestamp(operation: &mut Operation, micros: i64, client: u6
         Operation::Batch(batch) => &mut batch.writes,
         _ => return,
     };
-    // Paxos orders its own writes. Two clients can send one statement with one timestamp, so it is no id for them.
-    for (index, write) in (0..).zip(writes).filter(|(_, write)| write.cas.is_none()) {
+    // Two clients can send one statement with one timestamp, so it is no id for a conditional write or an increment.
+    let takes_timestamp = |write: &WriteOperation| write.cas.is_none() && !write.table.has_counters();
+    for (index, write) in (0..).zip(writes).filter(|(_, write)| takes_timestamp(write)) {
         stamp_write(write, micros, client, index);
     }
 }

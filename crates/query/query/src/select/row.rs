@@ -8,7 +8,7 @@ use dunlin_planner::value::multi_cell::{assemble_block, has_live_element, ordere
 use dunlin_types::cluster_time::UNCONFIRMED_TIME;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::raw::{latest_value, only_sibling};
-use dunlin_types::record::row::{RawColumn, RawElements, RawRow, Row, RowCell, list, single_cell};
+use dunlin_types::record::row::{RawColumn, RawElements, RawRow, Row, RowCell, counter, list, single_cell};
 use dunlin_types::record::{Origin, RawValue};
 use dunlin_types::schema::{ColumnDef, ColumnId, ColumnType, MARKER};
 use dunlin_types::{Context, ErrorCode, Hlc, Micros, Record, RecordValue, TableDef};
@@ -301,7 +301,11 @@ impl RowDecoder<'_> {
     fn cells_of_row(&self, row: &Row) -> Option<LiveCells> {
         // Siblings that differ only in a dropped column must compare as equal.
         let is_shown = |cell: &&RowCell| {
-            cell.value.visible(self.now).is_some() && self.table.column_by_id(cell.column).is_some()
+            self.table.column_by_id(cell.column).is_some_and(|column| {
+                // An offset is a null, but a part of its counter's value.
+                cell.value.visible(self.now).is_some()
+                    || column.ty == ColumnType::Counter && counter::is_offset(&cell.path)
+            })
         };
         let shown = row.cells().iter().filter(is_shown);
         row.exists_in(self.table, self.now).then(|| {
@@ -357,6 +361,51 @@ pub(crate) fn corrupt_record(error: impl std::fmt::Display) -> QueryError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_types::mutation::ElementChange;
+    use dunlin_types::record::SiblingSet;
+    use dunlin_types::schema::{ColumnKind, Columns};
+    use dunlin_types::{Actor, ConflictMode, Dot, Generation, HostId, TableId};
+
+    #[test]
+    fn offsets_of_concurrent_deletions_lower_a_counter_once_and_change_its_digest() {
+        let columns = [
+            ("k", ColumnType::Int, ColumnKind::PartitionKey),
+            ("n", ColumnType::Counter, ColumnKind::Regular),
+        ];
+        let table =
+            &TableDef::new(TableId(1), "ks", "t", Columns::new(columns).unwrap(), ConflictMode::Siblings);
+        let write = |set: &SiblingSet, host, counter, amount: Option<i64>| {
+            let dot = Dot { actor: Actor { host: HostId([host; 16]), generation: Generation(1) }, counter };
+            let (mut set, mut changes) = (set.clone(), Row::default());
+            if let Some(amount) = amount {
+                let element = ElementChange { column: 1, operation: counter::increment(amount) };
+                changes.add_elements(Origin::Client, Micros(0), None, &[element]);
+                set.increment(table, (dot, Micros(counter)), &changes).unwrap();
+            } else {
+                set.delete_counters(table, (dot, Micros(counter)), |_| true).unwrap();
+            }
+            set.cover(dot.into());
+            set
+        };
+        let read = |set: &SiblingSet| {
+            let bytes = Record::Siblings(set.clone()).to_bytes();
+            let decoder = RowDecoder { table, now: Micros(9), needs_context: true, reduces: false };
+            let row = decoder.decode(&bytes, &bytes).unwrap();
+            let [cells] = &row.versions[..] else { panic!("a counter has one version") };
+            let value = cell_value(&table.regulars()[0], cells.get(1).unwrap(), Micros(9)).unwrap();
+            (counter::decode_number(&value).unwrap(), row.state.digest)
+        };
+
+        let five = write(&SiblingSet::default(), 1, 1, Some(5));
+        let mut set = write(&five, 1, 2, Some(1));
+        let (value, digest) = read(&set);
+        assert_eq!(value, 6);
+        for host in [2, 3] {
+            set.merge(&write(&five, host, 3, None));
+            assert_eq!(read(&set).0, 1);
+            assert_ne!(read(&set).1, digest);
+        }
+    }
 
     #[test]
     fn siblings_get_the_latest_form_of_a_key_value() {

@@ -8,7 +8,9 @@ use crate::error::{PlanResult, invalid};
 use crate::schema::describe::{COMPACTION_PACKAGE, COMPRESSION_PACKAGE, cassandra_options, implied_options};
 use dunlin_cql::limits::TTL_S_MAX;
 use dunlin_cql::syntax::statement::{OptionValue, WithOption};
-use dunlin_types::schema::{Compaction, Compression, ConflictMode, KeptOption, TableDef, TimeWindow};
+use dunlin_types::schema::{
+    ColumnError, Compaction, Compression, ConflictMode, KeptOption, TableDef, TimeWindow,
+};
 
 /// Options that are accepted although [`implied_options`] does not list them.
 const OTHER_OPTIONS: [&str; 5] =
@@ -128,10 +130,8 @@ pub(super) fn set_table_options(
     if def.has_counters() && def.default_time_to_live_s > 0 {
         return Err(invalid("counters cannot expire, so default_time_to_live must be 0"));
     }
-    if def.has_counters() && def.conflicts == ConflictMode::Siblings {
-        return Err(invalid(
-            "counters have no siblings, because concurrent increments add up: omit conflicts",
-        ));
+    if def.has_available_counters() && !def.statics().is_empty() {
+        return Err(invalid(ColumnError::StaticCounter.to_string()));
     }
 
     let all = cassandra_options(def);

@@ -121,6 +121,7 @@ impl<'a> CoordinatedWrite<'a> {
         let client_context = request
             .rows
             .last()
+            .filter(|_| !table.has_counters())
             .map(|row| write_context(&coordinator.core, version, &record, row, table))
             .unwrap_or_default();
 

@@ -64,7 +64,12 @@ struct PriorRead<'a> {
 impl<'a> PriorRead<'a> {
     /// Returns the read that has to precede `write` at this replica; `None` if the local copy is enough.
     fn of(write: &'a RowWrite, target: &RequestTarget, core: &ReplicationCore) -> Option<PriorRead<'a>> {
-        let needs_rows = write.needs_rows(&target.table.def);
+        let has_counters = target.table.def.has_counters();
+        // An increment changes only this replica's own share.
+        if has_counters && !write.deletes_counter() {
+            return None;
+        }
+        let needs_rows = has_counters || write.needs_rows(&target.table.def);
         match &write.context {
             // The write supersedes what a read at its level returns.
             None => {

@@ -38,9 +38,12 @@ impl Versioner<'_> {
             write.rows.len(),
             "invariant V2: all rows of a write get their version together"
         );
+        let time = WriteTime { written: write_time(&priors, author, time.written), ..time };
+        if self.table.has_counters() {
+            return self.change_counters(write, priors, author, time.written);
+        }
         let (dot, intervals) = self.next_dot(write, &priors, author);
         let mut intervals = intervals.into_iter();
-        let time = WriteTime { written: write_time(&priors, author, time.written), ..time };
 
         let mut sets = PerRow::with_capacity(priors.len());
         for (row, prior) in write.rows.iter().zip(priors) {

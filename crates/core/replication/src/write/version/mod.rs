@@ -4,6 +4,7 @@
 //! [vector clock](dunlin_types::version), with which the write changes each [`row`].
 
 mod author;
+mod counters;
 mod dot;
 mod limits;
 mod load;

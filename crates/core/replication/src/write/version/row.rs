@@ -220,7 +220,7 @@ impl Versioner<'_> {
         }
     }
 
-    fn close_incarnations(&self, set: &mut SiblingSet, author: Author<'_>) {
+    pub(super) fn close_incarnations(&self, set: &mut SiblingSet, author: Author<'_>) {
         if let Author::Replica { range, .. } = author {
             for actor in [self.actor, self.actor.non_replica_actor(), self.actor.batch_actor()] {
                 close_ended_incarnations(set, actor, range);

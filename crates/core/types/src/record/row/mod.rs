@@ -10,6 +10,7 @@
 //! are not later. Merging removes what tombstones cover, so a reader only has to test whether a cell is live.
 
 mod cells;
+pub mod counter;
 mod encode;
 mod folded;
 pub mod list;

@@ -41,6 +41,24 @@ fn request_id_identifies_an_increment_but_a_timestamp_does_not() {
 }
 
 #[test]
+fn available_counter_takes_a_request_id_but_neither_a_timestamp_nor_a_context() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = NativeTestClient::new(&node, &Arc::default()).await;
+        let create = "CREATE TABLE c (k int PRIMARY KEY, n counter) WITH conflicts = 'siblings'";
+        client.query(create, TestParameters::default()).await;
+        for _ in 0..2 {
+            client.query(INCREMENT, TestParameters { timestamp: Some(7), ..TestParameters::default() }).await;
+            query_with_payload(&mut client, INCREMENT_TWO, "dunlin.request", &[1; 16]).await;
+        }
+        let with_context = query_with_payload(&mut client, INCREMENT, "dunlin.context", &[]).await;
+        assert_eq!(failure(with_context).0, NativeErrorKind::Invalid);
+        let rows = client.rows("SELECT n FROM c WHERE k = 1", TestParameters::default()).await;
+        assert_eq!(cells(&rows)[0].as_deref(), Some(&3i64.to_be_bytes()[..]));
+    });
+}
+
+#[test]
 fn batch_type_and_serial_level_must_fit_the_statements() {
     run(async {
         let (_node, mut client) = start().await;

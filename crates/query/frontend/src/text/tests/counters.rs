@@ -13,7 +13,7 @@ async fn start(node: &TestNode) -> TextSession {
 }
 
 /// Returns the rows of the reply, or its error code. `$` in the statement restricts it to one row.
-async fn execute(session: &mut TextSession, statement: &str) -> String {
+pub(super) async fn execute(session: &mut TextSession, statement: &str) -> String {
     let reply = session.execute(&statement.replace('$', "WHERE k = 1 AND c = 1")).await;
     let text = String::from_utf8(reply.to_bytes()).unwrap();
     if text.starts_with("ERROR") {
@@ -130,7 +130,7 @@ fn misuse_is_rejected() {
     let invalid = [
         "CREATE TABLE u (k counter PRIMARY KEY)",
         "CREATE TABLE u (k int PRIMARY KEY, n counter, v int)",
-        "CREATE TABLE u (k int PRIMARY KEY, n counter) WITH conflicts = 'siblings'",
+        "ALTER TABLE t WITH conflicts = 'siblings'",
         "CREATE TYPE u (n counter)",
         "ALTER TABLE t WITH default_time_to_live = 1",
         "INSERT INTO t (k, c) VALUES (1, 1)",

@@ -3,6 +3,7 @@
 
 mod admission;
 pub(crate) mod audit;
+mod available_counters;
 mod budget;
 mod conditions;
 mod counters;

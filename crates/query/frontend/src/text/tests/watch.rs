@@ -108,6 +108,22 @@ fn static_values_are_a_row_and_range_bounds_compare_by_value() {
 }
 
 #[test]
+fn available_counter_shows_its_value_and_its_deletion() {
+    run(async {
+        let table = "(k int PRIMARY KEY, n counter) WITH conflicts = 'siblings'";
+        let (_, mut watcher) = watch_new_table(table, "WATCH * FROM t").await;
+        for (write, changes) in [
+            ("UPDATE t SET n += 5 WHERE k = 1", "row 1 5"),
+            ("UPDATE t SET n += 2 WHERE k = 1", "row 1 7"),
+            ("DELETE FROM t WHERE k = 1", "delete 1"),
+            ("UPDATE t SET n += 1 WHERE k = 1", "row 1 1"),
+        ] {
+            watcher.check(write, changes).await;
+        }
+    });
+}
+
+#[test]
 fn row_of_a_compact_table_may_lack_clustering_values() {
     run(async {
         let table = "(k int, a text, b text, v int, PRIMARY KEY (k, a, b)) WITH COMPACT STORAGE";
