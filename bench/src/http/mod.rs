@@ -1,6 +1,7 @@
 //! Puts and gets over HTTP, beside the text protocol and etcd's HTTP gateway.
 
 mod etcd;
+pub mod features;
 mod generator;
 mod protocols;
 

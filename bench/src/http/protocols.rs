@@ -44,6 +44,16 @@ pub struct Exchange {
 }
 
 impl Exchange {
+    /// Returns a request to Dunlin's HTTP port that writes.
+    pub(super) fn write(method: &str, path: &str, body: &str) -> Exchange {
+        Exchange { request: http(method, path, body), start: "HTTP/1.1 204", end: String::new() }
+    }
+
+    /// Returns a request to Dunlin's HTTP port whose response must have status 200, and end with `end`.
+    pub(super) fn read(method: &str, path: &str, body: &str, end: String) -> Exchange {
+        Exchange { request: http(method, path, body), start: "HTTP/1.1 200", end }
+    }
+
     /// Fails unless the response reports success and, for a get, has the expected value.
     pub(super) fn verify(&self, response: &[u8]) -> Result<()> {
         let is_expected =
@@ -60,9 +70,9 @@ impl Protocol {
         let member = |name: &str, text: &str| format!(r#""{name}":"{}""#, BASE64.encode(text.as_bytes()));
 
         let (request, start, end) = match (self, operation) {
-            (Protocol::Http, Operation::Put) => (http("PUT", &path, value), "HTTP/1.1 204", String::new()),
+            (Protocol::Http, Operation::Put) => return Exchange::write("PUT", &path, value),
             (Protocol::Http, Operation::Get) => {
-                (http("GET", &path, ""), "HTTP/1.1 200", format!("\n{value}"))
+                return Exchange::read("GET", &path, "", format!("\n{value}"));
             }
             (Protocol::Text, Operation::Put) => {
                 (format!("INSERT INTO kv (key, value) VALUES ('{key}', '{value}');"), "OK", String::new())

@@ -1,0 +1,125 @@
+//! Documents, counters and statements over HTTP, each beside the request that a client could send instead.
+
+use super::NODES;
+use super::generator::Generator;
+use super::protocols::{Exchange, Protocol};
+use crate::cluster::BenchCluster;
+use crate::data::random_text;
+use crate::stats::{Measurements, table_header, thousands};
+use anyhow::{Context, Result};
+use serde_json::{Map, Value, json};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+use xtask::build;
+
+const CONNECTIONS: usize = 64;
+const KEYS: usize = 50 * CONNECTIONS;
+/// A document has this many members. Each takes 50 bytes of its JSON.
+const MEMBERS: usize = 20;
+const MEMBER_VALUE_BYTES: usize = 36;
+
+/// Compare a patch with a put, the two kinds of counter, and a statement with a get
+///
+/// Three nodes run at QUORUM and sync every write. 64 connections have one request in flight each, and 50 keys of their own.
+#[derive(clap::Args)]
+pub struct FeaturesBench {
+    /// Number of rounds, after one for warming up
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
+    rounds: u16,
+    /// Duration of each measurement, unless using each key once takes longer
+    #[arg(long, default_value_t = 2)]
+    seconds: u64,
+}
+
+/// One kind of request for each key, and its rate in each round.
+struct Workload {
+    name: &'static str,
+    exchanges: Vec<Exchange>,
+    rate: Measurements,
+}
+
+impl Workload {
+    fn new(name: &'static str, exchange: impl Fn(usize) -> Exchange) -> Workload {
+        Workload { name, exchanges: (0..KEYS).map(exchange).collect(), rate: Measurements::default() }
+    }
+}
+
+impl FeaturesBench {
+    /// Runs the benchmark.
+    pub(crate) fn run(&self, work: &Path) -> Result<()> {
+        let cluster = BenchCluster::start(&build::release()?, work, NODES)?;
+        cluster.execute("CREATE TABLE paxos_counts (key text PRIMARY KEY, value counter)")?;
+        let address = |node| Ok(SocketAddr::new(cluster.ip(node).parse()?, 9040));
+        let addresses = (1..=NODES).map(address).collect::<Result<Vec<_>>>()?;
+        let mut generator = Generator::connect(Protocol::Http, &addresses, CONNECTIONS)?;
+
+        let text = String::from_utf8(random_text(KEYS + MEMBERS * MEMBER_VALUE_BYTES)?)?;
+        let (preparations, mut pairs) = workloads(&text);
+        for Workload { name, exchanges, .. } in &preparations {
+            generator.run(exchanges, Duration::ZERO).context(*name)?;
+        }
+        for round in 0..=usize::from(self.rounds) {
+            for (pair, turn) in (0..pairs.len()).flat_map(|pair| [(pair, 0), (pair, 1)]) {
+                let Workload { name, exchanges, rate } = &mut pairs[pair][(round + turn) % 2];
+                let load = generator.run(exchanges, Duration::from_secs(self.seconds)).context(*name)?;
+                if round > 0 {
+                    rate.push(load.latencies_ms.0.len() as f64 / load.seconds);
+                }
+            }
+        }
+
+        println!("{}", table_header("request | per second | beside | per second | ratio"));
+        for [one, other] in &pairs {
+            let [rate, other_rate] = [one, other].map(|workload| thousands(workload.rate.median()));
+            let ratio = one.rate.ratio_to(&other.rate);
+            println!("| {} | {rate} | {} | {other_rate} | {ratio} |", one.name, other.name);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the requests that create the keys, and the pairs to compare. All values are parts of `text`.
+fn workloads(text: &str) -> ([Workload; 2], [[Workload; 2]; 3]) {
+    let path = |table: &str, key: usize| format!("/v1/dunlin/{table}/key{key:09}");
+    let member = |key: usize, at: usize| {
+        (format!("member{at:02}"), json!(text[key + at * MEMBER_VALUE_BYTES..][..MEMBER_VALUE_BYTES]))
+    };
+    let document = |key| Value::from(Map::from_iter((0..MEMBERS).map(|at| member(key, at)))).to_string();
+    let patch = |key| Value::from(Map::from_iter([member(key, key % MEMBERS)])).to_string();
+    let value = |key: usize| &text[key..][..100];
+    let select = |key: usize| {
+        let body =
+            json!({"statement": "SELECT value FROM kv WHERE key = ?", "values": [format!("key{key:09}")]});
+        let end = format!(r#""{}"}}],"page":null,"context":null,"applied":true}}"#, value(key));
+        Exchange::read("POST", "/v1/statement", &body.to_string(), end + "\n")
+    };
+
+    let preparations = [
+        Workload::new("put of a document", |key| Exchange::write("PUT", &path("docs", key), &document(key))),
+        Workload::new("put of a value", |key| Exchange::write("PUT", &path("kv", key), value(key))),
+    ];
+    let pairs = [
+        [
+            Workload::new("patch of one member of 1 kB", |key| {
+                Exchange::write("PATCH", &path("docs", key), &patch(key))
+            }),
+            Workload::new("put of 1 kB", |key| {
+                Exchange::write("PUT", &path("kv", KEYS + key), &document(key))
+            }),
+        ],
+        [
+            Workload::new("increment in `counts`", |key| Exchange::write("PATCH", &path("counts", key), "1")),
+            Workload::new("increment by Paxos", |key| {
+                Exchange::write("PATCH", &path("paxos_counts", key), "1")
+            }),
+        ],
+        [
+            Workload::new("`SELECT` by key", select),
+            Workload::new("get", |key| {
+                Exchange::read("GET", &path("kv", key), "", format!("\n{}", value(key)))
+            }),
+        ],
+    ];
+    (preparations, pairs)
+}
