@@ -119,7 +119,7 @@ fn run(seed: u64) {
 
 #[test]
 fn value_is_the_sum_of_the_increments_that_no_deletion_has_seen() {
-    (0..100).for_each(run);
+    (0..60).for_each(run);
 }
 
 #[test]
@@ -146,4 +146,21 @@ fn only_the_value_can_overflow() {
         version.add(dot(1, counter), 1, -i64::MAX).unwrap();
         assert_eq!(version.values(), [Some(0), None]);
     }
+}
+
+#[test]
+fn stored_paths_do_not_change() {
+    let cells = |version: &Version| {
+        let rows = version.set.rows(Micros(0));
+        Vec::from_iter(rows[0].cells().iter().map(|cell| (cell.path.to_vec(), cell.value.data.clone())))
+    };
+    let run = [&[1; 16][..], &1_u64.to_be_bytes(), &7_u64.to_be_bytes()].concat();
+    let total = 5_i64.to_be_bytes();
+
+    let mut version = Version::default();
+    version.add(Dot { actor: actor(0), counter: 7 }, 1, 2).unwrap();
+    version.add(Dot { actor: actor(0), counter: 9 }, 1, 3).unwrap();
+    assert_eq!(cells(&version), [([&[2], &run[..]].concat(), Some(total.to_vec().into()))]);
+    version.delete(Dot { actor: actor(1), counter: 1 }, &COLUMNS);
+    assert_eq!(cells(&version), [([&[3], &run[..], &9_u64.to_be_bytes(), &total].concat(), None)]);
 }

@@ -65,7 +65,7 @@ impl SiblingSet {
     /// Deletes the columns that meet the predicate: replaces each share by an offset, and removes the earlier offsets of
     /// its actor. The caller must then cover `dot`.
     ///
-    /// Invariant V19: `dot` must be of an actor that adds no version vector entry.
+    /// Invariant V19: `dot` must be detached, so that no later write covers it without having its offsets.
     ///
     /// # Errors
     ///
