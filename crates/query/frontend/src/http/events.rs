@@ -15,6 +15,7 @@ use dunlin_types::{ErrorCode, TableDef};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use hyper::StatusCode;
+use hyper::header::HeaderValue;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,7 +75,10 @@ pub(super) async fn watch(
         })
     });
 
-    Ok(response::streamed(StatusCode::OK, EVENT_STREAM, first.chain(later.flatten()).boxed()))
+    let mut response = response::streamed(StatusCode::OK, EVENT_STREAM, first.chain(later.flatten()).boxed());
+    // nginx would hold back the events, and even the status, until they fill its buffer.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    Ok(response)
 }
 
 impl EventSource {

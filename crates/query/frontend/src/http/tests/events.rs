@@ -5,6 +5,7 @@ use crate::http::routes;
 use futures::FutureExt;
 use std::pin::pin;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 pub(super) struct TestEvents {
     body: Incoming,
@@ -83,6 +84,24 @@ fn watch_resumes_after_its_last_event() {
                 TestEvents::open(open(&node, pending()), line, &[("Last-Event-ID", &events.last_id)]).await;
             let event = resumed.change().await;
             assert_eq!([&event["change"], &event["key"]], [&json!("delete"), &json!(["b", "a1"])]);
+        }
+    });
+}
+
+/// nginx sends HTTP/1.0 to its upstream by default, which has no chunks.
+#[test]
+fn watch_streams_to_a_proxy_and_tells_it_not_to_buffer() {
+    run(async {
+        let node = node_with(&["INSERT INTO kv (key, value) VALUES ('a', 'milk')"]).await;
+        for version in ["1.0", "1.1"] {
+            let mut stream = open(&node, pending());
+            let request = format!("GET /v1/dunlin/kv/a?watch HTTP/{version}\r\nHost: localhost\r\n\r\n");
+            stream.write_all(request.as_bytes()).await.unwrap();
+            let mut received = Vec::new();
+            while !String::from_utf8_lossy(&received).contains("milk") {
+                assert_ne!(stream.read_buf(&mut received).await.unwrap(), 0);
+            }
+            assert!(String::from_utf8_lossy(&received).contains("\r\nX-Accel-Buffering: no\r\n"));
         }
     });
 }
