@@ -257,6 +257,12 @@ impl PreparedWrite {
                 "{what} applies to a single row: restrict the primary key with =, not with IN"
             )));
         }
+        if matches!(effect, WriteEffect::Insert(_))
+            && restrictions.prefix_length() < table.clustering_length_min()
+            && condition.as_ref().is_some_and(PreparedIf::tests_regular_column)
+        {
+            return Err(invalid("INSERT must include the whole key if IF tests a column that is not static"));
+        }
         if matches!(effect, WriteEffect::Delete) && restrictions.prefix_length() < table.clustering().len() {
             return Err(invalid(
                 "DELETE with IF must restrict every primary key column with =: to delete more rows, use a \

@@ -121,15 +121,16 @@ impl StatementParser<'_> {
             None
         } else if self.is_unlisted_keyword("CONTEXT") {
             Some(self.if_context()?)
-        } else {
-            self.expect_keyword("NOT")?;
+        } else if self.accept_keyword("NOT")? {
             self.expect_keyword("EXISTS")?;
             Some(IfClause::NotExists)
+        } else {
+            Some(self.conditions()?)
         };
 
         let using = self.using()?;
         if condition.is_none() && self.is_unlisted_keyword("IF") {
-            return Err(self.error("IF CONTEXT and IF NOT EXISTS must come before USING"));
+            return Err(self.error("in INSERT, IF must come before USING"));
         }
         Ok(WriteStatement { table, action, condition, using })
     }
@@ -299,15 +300,20 @@ impl StatementParser<'_> {
         if self.is_unlisted_keyword("NOT") {
             return Err(self.error("IF NOT EXISTS applies only to INSERT: use IF column = null"));
         }
+        self.conditions().map(Some)
+    }
+
+    /// Parses what follows `IF`, unless that is `NOT EXISTS`.
+    fn conditions(&mut self) -> ParseResult<IfClause> {
         // `exists` is not reserved, so it can also name a column.
         if self.is_keyword("EXISTS") && !follows_column(&self.peek()) {
             self.advance()?;
-            return Ok(Some(IfClause::Exists));
+            return Ok(IfClause::Exists);
         }
         if self.is_unlisted_keyword("CONTEXT") && self.peek() == TokenKind::Symbol("(") {
-            return self.if_context().map(Some);
+            return self.if_context();
         }
-        Ok(Some(IfClause::Columns(self.conjunction(COLUMNS_MAX, "conditions", Self::if_condition)?)))
+        Ok(IfClause::Columns(self.conjunction(COLUMNS_MAX, "conditions", Self::if_condition)?))
     }
 
     /// Parses `CONTEXT = token` or `CONTEXT(column) = token`.

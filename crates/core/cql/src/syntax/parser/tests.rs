@@ -467,6 +467,8 @@ fn renewals_and_context_conditions_print_as_they_are_written() {
     for text in [
         "UPDATE t USING TTL 5 WHERE k = 1 IF EXISTS",
         "INSERT INTO t (k) VALUES (1) IF CONTEXT = 'a' USING TTL 5",
+        "INSERT INTO t (k) VALUES (1) IF EXISTS USING TTL 5",
+        "INSERT INTO t (k) VALUES (1) IF v != null AND w = 1 USING TTL 5",
         "DELETE FROM t WHERE k = 1 IF CONTEXT(v) = 'a'",
     ] {
         assert_eq!(parse(text).unwrap().to_string(), text);
