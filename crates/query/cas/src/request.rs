@@ -33,6 +33,8 @@ pub struct CasRequest {
     pub serial: SerialConsistency,
     /// Replicas that must have the changed rows before the statement returns.
     pub consistency: Consistency,
+    /// Whether the outcome should have the evaluator's [report](CasEvaluator::report).
+    pub wants_report: bool,
     /// Timeout for the whole request.
     pub timeout: Duration,
 }
@@ -57,6 +59,9 @@ pub enum CasOutcome {
     Applied {
         /// Their write time, which is later than that of all earlier conditional changes of the partition.
         written: Micros,
+        /// The evaluator's [report](CasEvaluator::report), if it was requested and all members support that. A retry
+        /// gets that of the attempt that was applied, whatever has changed since.
+        report: Option<Bytes>,
     },
     /// The condition did not hold.
     NotApplied {
@@ -83,6 +88,10 @@ pub trait CasEvaluator: Send + Sync {
     ///
     /// Fails if the statement cannot be executed, as in an overflow. Retries get the same error.
     fn evaluate(&self, input: CasInput<'_>) -> Result<CasDecision, Box<ClusterError>>;
+
+    /// Describes, in a few bytes, the state that an applied statement has left, which is `input.current`. Must have no
+    /// side effects.
+    fn report(&self, input: CasInput<'_>) -> Option<Bytes>;
 }
 
 /// A statement and the state on which it is evaluated.

@@ -43,7 +43,7 @@ pub use diagnostics::LONE_WARNING;
 pub use entrance::{Entrance, LONG_BYTES};
 pub use error::QueryError;
 pub use request_budget::{Metering, RequestBudget};
-pub use result::{ConditionResult, QueryResponse, QueryResult, QueryRows, fallback_warning};
+pub use result::{ConditionResult, QueryResponse, QueryResult, QueryRows, WrittenVersion, fallback_warning};
 #[cfg(feature = "testing")]
 pub use select::fuzz_page;
 pub use services::{ClientBackend, ClientServices, ClientSettings};

@@ -56,10 +56,23 @@ pub struct ConditionResult {
     pub table: Arc<TableDef>,
     /// Write time of the changes; `None` if a condition did not hold.
     pub written: Option<Micros>,
+    /// The row after an applied statement. `None` for a batch, in the native protocol, and until all members run a
+    /// release that reports it.
+    pub version: Option<WrittenVersion>,
     /// The columns, of which the first is `[applied]`.
     pub columns: Vec<ResultColumn>,
     /// The cells of at least one row.
     pub cells: ResultCells,
+}
+
+/// The version in which a conditional write has left its row. A retry gets the same.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WrittenVersion {
+    /// The context token that a read would have returned directly afterwards. `IF CONTEXT` accepts it.
+    pub context: String,
+    /// The write time of the change. For a renewal it is that of the renewed values, so the holder of a lease keeps
+    /// one token.
+    pub fencing_token: Micros,
 }
 
 /// The rows that a statement returns.

@@ -49,6 +49,8 @@ pub const REVISION: u32 = 2;
 pub const CELL_MAP_REVISION: u32 = 2;
 /// First revision in which the id of a write covers its contents, and that of a driver's write also its client.
 pub const FINGERPRINT_REVISION: u32 = 2;
+/// First revision in which a proposer [reports](paxos::ProposedOperation::ReportedWrite) the state that a write leaves.
+pub const REPORT_REVISION: u32 = 2;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
 /// It is sent in the form of [`Envelope::encode`]; `Deserialize` serves only to build samples.

@@ -121,6 +121,8 @@ pub enum ProposedOperation {
     Read(Option<Slice>),
     /// Only finishes the changes of earlier ballots.
     Finish,
+    /// Like `Write`, and asks for a report on the state that it leaves. Needs [`super::REPORT_REVISION`].
+    ReportedWrite(ProposedWrite),
 }
 
 /// A conditional statement or counter update.
@@ -165,6 +167,15 @@ pub enum ProposeOutcome {
     },
     /// The changes of earlier ballots are applied on a majority of the voters.
     Finished,
+    /// Like `Applied`, for a [`ProposedOperation::ReportedWrite`].
+    Reported {
+        /// Its write time.
+        written: Micros,
+        /// A record that includes it, if that was [requested](ProposedWrite::returns_rows).
+        rows: Option<RecordBytes>,
+        /// The state directly after the write, as the query layer encodes it.
+        report: Bytes,
+    },
 }
 
 /// Response to a [`ProposeRequest`]. An error means that the operation is undecided, and its `applied` field
@@ -174,6 +185,9 @@ pub type ProposeResult = Result<ProposeOutcome, Box<ClusterError>>;
 impl ProposedOperation {
     /// Returns the write, if the operation is one.
     pub fn write(&self) -> Option<&ProposedWrite> {
-        if let ProposedOperation::Write(write) = self { Some(write) } else { None }
+        match self {
+            ProposedOperation::Write(write) | ProposedOperation::ReportedWrite(write) => Some(write),
+            ProposedOperation::Read(_) | ProposedOperation::Finish => None,
+        }
     }
 }

@@ -240,6 +240,8 @@ pub struct CasOperation {
     pub(crate) tested: Vec<ColumnId>,
     /// Whether the write is a conditional batch, whose result includes the primary key.
     pub(crate) is_batch: bool,
+    /// Whether the client's protocol has context tokens in the results of writes.
+    pub(crate) has_contexts: bool,
 }
 
 /// A new time to live for all live cells of a row. It is sent between nodes.
@@ -265,6 +267,11 @@ pub struct Addition {
 }
 
 impl CasOperation {
+    /// Returns whether the result has the new version of the row, which is the only one with a condition.
+    pub fn returns_version(&self) -> bool {
+        self.has_contexts && !self.is_batch && self.conditions.len() == 1
+    }
+
     /// Returns the columns that follow `[applied]` in the result of a failed condition.
     pub fn result_columns<'a>(&self, table: &'a TableDef) -> Vec<&'a ColumnDef> {
         if self.conditions.values().any(|condition| condition.columns().is_empty()) {

@@ -222,6 +222,7 @@ impl PreparedWrite {
 
         if let Some(condition) = &self.condition {
             cas.writes_statics = self.writes_statics();
+            cas.has_contexts = planner.session.protocol != ClientProtocol::Native;
             cas.reduces_siblings = planner.session.protocol == ClientProtocol::Native
                 && self.table.conflicts == ConflictMode::Siblings;
 

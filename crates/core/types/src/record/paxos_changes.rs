@@ -88,6 +88,8 @@ pub enum ReceiptOutcome {
     NotApplied(Option<Bytes>),
     /// The statement could not be evaluated. Contains the error.
     Failed(Bytes),
+    /// The statement was applied. Contains a report on the state that it left. Needs protocol revision 2.
+    Reported(Bytes),
 }
 
 /// The outcome of one statement. It is decided together with the statement's rows, and stored as a row

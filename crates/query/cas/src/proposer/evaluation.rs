@@ -94,7 +94,9 @@ impl<'a> BatchEvaluation<'a> {
                 self.bytes += record.as_ref().map_or(0, RecordBytes::length);
                 Ok(ProposeOutcome::Read { record, now: self.now })
             }
-            ProposedOperation::Write(write) => self.add_write(submission, write).await,
+            ProposedOperation::Write(write) | ProposedOperation::ReportedWrite(write) => {
+                self.add_write(submission, write).await
+            }
         }
     }
 
@@ -120,6 +122,7 @@ impl<'a> BatchEvaluation<'a> {
             scope,
         };
 
+        let wants_report = matches!(submission.request.operation, ProposedOperation::ReportedWrite(_));
         let receipts =
             [&self.state.receipts, &self.proposal.committed().receipts, &self.proposal.pending().receipts];
         if let Some(receipt) = receipts.into_iter().flatten().find(|receipt| receipt.id == write.id) {
@@ -131,7 +134,10 @@ impl<'a> BatchEvaluation<'a> {
             {
                 self.repeat_deletions(write, *written, scope).add_to(rows).map_err(corrupt)?;
             }
-            return Ok(outcome);
+            return Ok(match &receipt.outcome {
+                ReceiptOutcome::Reported(report) if wants_report => with_report(outcome, report.clone()),
+                _ => outcome,
+            });
         }
 
         let seen = input.current.map(Record::written_max).unwrap_or_default().max(self.state.written);
@@ -157,16 +163,18 @@ impl<'a> BatchEvaluation<'a> {
                 voters.timed_out("the statement timed out while it waited for the partition's proposer")
             );
         }
-        Ok(self.propose(write, version, outcome, record))
+        Ok(self.propose(write, version, outcome, record, wants_report.then_some(input)))
     }
 
-    /// Adds an evaluated write to the proposal, and to the state on which the next one is evaluated.
+    /// Adds an evaluated write to the proposal, and to the state on which the next one is evaluated. `to_report` is its
+    /// input, if it asks for a report.
     fn propose(
         &mut self,
         write: &ProposedWrite,
         version: ChangeVersion,
         mut outcome: ProposeOutcome,
         record: Option<Record>,
+        to_report: Option<CasInput<'_>>,
     ) -> ProposeOutcome {
         if matches!(outcome, ProposeOutcome::Applied { .. }) {
             self.proposal.use_version(version);
@@ -181,6 +189,14 @@ impl<'a> BatchEvaluation<'a> {
             self.bytes += record.approximate_size();
             self.state.rows.merge(record.clone());
             self.added.merge(record);
+        }
+
+        if let (Some(input), ProposeOutcome::Applied { .. }) = (to_report, &outcome) {
+            let after = self.state.for_write(write);
+            let report = self.proposer.evaluator.report(CasInput { current: after.as_ref(), ..input });
+            if let Some(report) = report.filter(|report| report.len() <= RECEIPT_RESULT_BYTES_MAX) {
+                outcome = with_report(outcome, report);
+            }
         }
 
         self.add_receipt(write, version.written, &outcome);
@@ -239,6 +255,7 @@ impl<'a> BatchEvaluation<'a> {
         let mut outcome = match outcome {
             ProposeOutcome::NotApplied(result) => ReceiptOutcome::NotApplied(Some(result.clone())),
             ProposeOutcome::Failed(error) => ReceiptOutcome::Failed(encode_error(error)),
+            ProposeOutcome::Reported { report, .. } => ReceiptOutcome::Reported(report.clone()),
             _ => ReceiptOutcome::Applied,
         };
         self.bytes += receipt_size(&outcome);
@@ -267,7 +284,7 @@ impl<'a> BatchEvaluation<'a> {
         count(&self.proposer.stats.duplicates);
         self.proposer.core.runtime.event("paxos_duplicate", self.voters.target.token.0, 0);
         match &receipt.outcome {
-            ReceiptOutcome::Applied => {
+            ReceiptOutcome::Applied | ReceiptOutcome::Reported(_) => {
                 let rows = input.current.filter(|_| write.returns_rows).map(RecordBytes::from_record);
                 ProposeOutcome::Applied { written: receipt.written, rows }
             }
@@ -313,6 +330,14 @@ impl<'a> BatchEvaluation<'a> {
     }
 }
 
+/// Adds a report to the outcome of a write that was applied.
+fn with_report(outcome: ProposeOutcome, report: Bytes) -> ProposeOutcome {
+    match outcome {
+        ProposeOutcome::Applied { written, rows } => ProposeOutcome::Reported { written, rows, report },
+        other => other,
+    }
+}
+
 fn failed(error: Box<ClusterError>) -> ProposeOutcome {
     ProposeOutcome::Failed(with_applied(error, WriteApplied::No))
 }
@@ -330,9 +355,9 @@ fn decode_error(bytes: &[u8]) -> Option<Box<ClusterError>> {
 
 fn receipt_size(outcome: &ReceiptOutcome) -> usize {
     match outcome {
-        ReceiptOutcome::NotApplied(Some(bytes)) | ReceiptOutcome::Failed(bytes) => {
-            RECEIPT_BYTES + bytes.len()
-        }
+        ReceiptOutcome::NotApplied(Some(bytes))
+        | ReceiptOutcome::Failed(bytes)
+        | ReceiptOutcome::Reported(bytes) => RECEIPT_BYTES + bytes.len(),
         ReceiptOutcome::NotApplied(None) | ReceiptOutcome::Applied => RECEIPT_BYTES,
     }
 }

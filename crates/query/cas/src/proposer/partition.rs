@@ -385,7 +385,7 @@ impl PartitionProposer {
             match next.request.operation {
                 ProposedOperation::Finish => self.closes_everywhere = true,
                 ProposedOperation::Read(_) => self.proposer.closing.note_serial_read(),
-                ProposedOperation::Write(_) => {}
+                ProposedOperation::Write(_) | ProposedOperation::ReportedWrite(_) => {}
             }
             self.reading.extend(self.waiting.pop_front());
         }

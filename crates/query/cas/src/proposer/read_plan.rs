@@ -39,7 +39,7 @@ impl ReadPlan {
         let slice = match operation {
             ProposedOperation::Finish => return,
             ProposedOperation::Read(slice) => slice.clone(),
-            ProposedOperation::Write(write) => {
+            ProposedOperation::Write(write) | ProposedOperation::ReportedWrite(write) => {
                 self.reads.receipts.push(write.id);
                 self.bytes += write.statement.len();
                 if is_clustered {

@@ -9,6 +9,7 @@ use crate::request::{CasOutcome, CasReads, CasRequest, SerialRead};
 use dunlin_paxos::is_quiescent;
 use dunlin_peers::core::{ReplicationCore, count};
 use dunlin_peers::load::hot_keys::KeyAccess;
+use dunlin_peers::message::REPORT_REVISION;
 use dunlin_peers::message::paxos::{
     PaxosAction, PaxosReads, PaxosResponse, PaxosVote, ProposeOutcome, ProposeRequest, ProposedOperation,
     ProposedWrite,
@@ -125,23 +126,29 @@ impl Proposer {
         let generated = || ReceiptId::Server { issued: core.runtime.wall(), nonce: core.runtime.random() };
         let id = request.request_id.map_or_else(generated, ReceiptId::Client);
         let write = ProposedWrite { id, fingerprint, statement, rows, any_row, deleted, returns_rows };
-        match self.route(&voters, request_for(&voters, ProposedOperation::Write(write)), deadline).await? {
-            ProposeOutcome::Applied { written, rows } => {
-                // A majority of the voters does not meet the level, so the rows are written to further replicas.
-                if let Some(rows) = rows {
-                    let rows = rows.decode().map_err(|error| outcome_unknown(*corrupt(error)))?;
-                    let commit =
-                        self.coordinator.commit_decided(&table, (&voters.key, &rows), consistency, deadline);
-                    boxed(commit).await.map_err(|error| outcome_unknown(*error))?;
+        let operation = if request.wants_report && voters.target.view.revision >= REPORT_REVISION {
+            ProposedOperation::ReportedWrite(write)
+        } else {
+            ProposedOperation::Write(write)
+        };
+        let (written, rows, report) =
+            match self.route(&voters, request_for(&voters, operation), deadline).await? {
+                ProposeOutcome::Applied { written, rows } => (written, rows, None),
+                ProposeOutcome::Reported { written, rows, report } => (written, rows, Some(report)),
+                ProposeOutcome::NotApplied(result) => return Ok(CasOutcome::NotApplied { result }),
+                ProposeOutcome::Failed(error) => return Err(error),
+                ProposeOutcome::Read { .. } | ProposeOutcome::Finished => {
+                    return Err(outcome_unknown(unexpected_outcome()));
                 }
-                Ok(CasOutcome::Applied { written })
-            }
-            ProposeOutcome::NotApplied(result) => Ok(CasOutcome::NotApplied { result }),
-            ProposeOutcome::Failed(error) => Err(error),
-            ProposeOutcome::Read { .. } | ProposeOutcome::Finished => {
-                Err(outcome_unknown(unexpected_outcome()))
-            }
+            };
+
+        // A majority of the voters does not meet the level, so the rows are written to further replicas.
+        if let Some(rows) = rows {
+            let rows = rows.decode().map_err(|error| outcome_unknown(*corrupt(error)))?;
+            let commit = self.coordinator.commit_decided(&table, (&voters.key, &rows), consistency, deadline);
+            boxed(commit).await.map_err(|error| outcome_unknown(*error))?;
         }
+        Ok(CasOutcome::Applied { written, report })
     }
 
     /// Returns whether `voters` are those of a local shard that has only just taken over from the global one.

@@ -73,6 +73,30 @@ fn contention_is_batched_across_nodes_workers_and_serial_levels() {
 }
 
 #[test]
+fn report_is_of_the_state_directly_after_its_statement() {
+    in_both_modes(async |cluster| {
+        let increment = |id, wants_report| CasRequest {
+            request_id: Some([id; 16]),
+            wants_report,
+            ..cluster.conditional(Increment(0))
+        };
+        let report_of = |outcome| match outcome {
+            Ok(CasOutcome::Applied { report, .. }) => report,
+            other => panic!("not applied: {other:?}"),
+        };
+
+        // The first attempts share a proposal, and the retries come after all of them.
+        let all = |node| join_all((0..4).map(move |id| cluster.cas(node, increment(id, true))));
+        let first = all(0).await;
+        assert_eq!(all(1).await, first);
+        let mut reports: Vec<_> = first.into_iter().map(|outcome| report_of(outcome).unwrap()).collect();
+        reports.sort();
+        assert_eq!(reports, ["1", "2", "3", "4"]);
+        assert_eq!(report_of(cluster.cas(2, increment(0, false)).await), None);
+    });
+}
+
+#[test]
 fn retry_gets_the_first_result_whatever_has_changed() {
     in_both_modes(async |cluster| {
         cluster.put(0, cluster.mutate("p", [set(1, 1, "x")])).await.unwrap();
@@ -146,10 +170,10 @@ fn ballot_in_the_future_expires_nothing_and_dates_only_partitions_with_rows_from
         cluster.put(0, cluster.mutate("p", [Change { ttl_s: 60, ..set(0, 1, "5") }])).await.unwrap();
         assert_eq!(cluster.decide(0, Insert(0)).await, rejected("5"));
         let outcome = cluster.decide(0, Insert(1)).await;
-        assert!(matches!(outcome, CasOutcome::Applied { written } if written <= cluster.wall()));
+        assert!(matches!(outcome, CasOutcome::Applied { written, .. } if written <= cluster.wall()));
         cluster.put_ahead_of_first(cluster.mutate("p", [set(9, 1, "x")])).await;
         let outcome = cluster.decide(0, Insert(2)).await;
-        assert!(matches!(outcome, CasOutcome::Applied { written } if written > cluster.wall()));
+        assert!(matches!(outcome, CasOutcome::Applied { written, .. } if written > cluster.wall()));
     });
 }
 
@@ -188,7 +212,7 @@ fn change_supersedes_a_tombstone_from_the_future_that_only_a_slow_or_absent_vote
             // A short timeout must not shorten the wait for the voter.
             let expected = match timeout_ms {
                 ..200 => Err((ErrorCode::WriteTimeout, Some(WriteApplied::No))),
-                _ => Ok(CasOutcome::Applied { written: Micros(after.0 + 1) }),
+                _ => Ok(CasOutcome::Applied { written: Micros(after.0 + 1), report: None }),
             };
             assert_eq!(outcome, expected);
         });

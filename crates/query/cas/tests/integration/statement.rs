@@ -1,5 +1,6 @@
 //! A minimal language of conditional statements on the wide table.
 
+use bytes::Bytes;
 use dunlin_cas::{CasDecision, CasEvaluator, CasInput, CasOutcome, CasReads, CasRequest};
 use dunlin_cas::{PaxosStats, Proposer, acceptor};
 use dunlin_replication::coordinator::GetRequest;
@@ -57,6 +58,12 @@ impl CasEvaluator for NumberEvaluator {
             NumberStatement::Clear => vec![ChangeKind::DeleteRange(KeyRange::rows()).into()],
         };
         Ok(CasDecision::Apply(changes.into()))
+    }
+
+    /// Reports the value of the first row.
+    fn report(&self, input: CasInput<'_>) -> Option<Bytes> {
+        let Some(Record::Bundle(rows)) = input.current else { return None };
+        rows.get(&suffix(0))?.combined_row(input.now).unwrap().cell(1, input.now)?.data.clone()
     }
 }
 
@@ -149,6 +156,7 @@ impl CasCluster {
             request_id: None,
             serial: SerialConsistency::Serial,
             consistency: Consistency::Quorum,
+            wants_report: false,
             timeout: Duration::from_secs(2),
         }
     }

@@ -3,6 +3,7 @@
 //! A counter has one cell, its shard, for each [`PaxosScope`] that has changed it, and its value is their sum. Only the
 //! Paxos register of a scope writes that shard, so the cell with the latest write time has the current total.
 
+use super::report::RowReport;
 use super::result;
 use super::statement::CasStatement;
 use super::stored::StoredRows;
@@ -31,6 +32,13 @@ impl CasEvaluator for ConditionEvaluator {
     fn evaluate(&self, input: CasInput<'_>) -> Result<CasDecision, Box<ClusterError>> {
         decide(&input).map_err(|error| Box::new(ClusterError::new(error.code, error.message)))
     }
+
+    fn report(&self, input: CasInput<'_>) -> Option<Bytes> {
+        let statement = CasStatement::decode(input.statement).ok()?;
+        let [(suffix, _)] = &statement.conditions[..] else { return None };
+        let stored = StoredRows::new(input.table, input.current, input.now, false);
+        RowReport::new(&stored, suffix).ok().map(|report| report.encode())
+    }
 }
 
 fn decide(input: &CasInput<'_>) -> Result<CasDecision, QueryError> {
@@ -44,12 +52,27 @@ fn decide(input: &CasInput<'_>) -> Result<CasDecision, QueryError> {
 
     match statement.renewal {
         None => changes(input, &stored, statement).map(CasDecision::Apply),
-        // A condition such as `v = null` also holds for a missing row.
-        Some(Renewal { row, .. }) if stored.versions(&row)?.is_empty() => {
-            Ok(CasDecision::Reject(Bytes::new()))
+        Some(Renewal { row, ttl_s }) if is_renewable(&stored, &row, &statement.conditions)? => {
+            Ok(CasDecision::Renew { row, ttl_s })
         }
-        Some(Renewal { row, ttl_s }) => Ok(CasDecision::Renew { row, ttl_s }),
+        Some(_) => Ok(CasDecision::Reject(Bytes::new())),
     }
+}
+
+/// Returns whether there is a row to renew. A condition such as `v = null` also holds for a missing one. `IF CONTEXT`
+/// holds for a row that has outlived its only value too, and cannot be combined with `!= null` to rule that out.
+fn is_renewable(
+    stored: &StoredRows<'_>,
+    suffix: &[u8],
+    conditions: &[(Bytes, RowCondition)],
+) -> Result<bool, QueryError> {
+    let versions = stored.versions(suffix)?;
+    Ok(match (stored.table.regulars(), conditions) {
+        ([only], [(_, RowCondition::Context(_))]) if !only.is_multi_cell => {
+            versions.iter().any(|cells| cells.get(only.id).is_some())
+        }
+        _ => !versions.is_empty(),
+    })
 }
 
 /// Returns whether a condition holds for every version of a row that the client's reads show. A renewal keeps

@@ -1,6 +1,7 @@
 //! Fuzz target for the statements and results that nodes exchange.
 
 use super::evaluate::ConditionEvaluator;
+use super::report::RowReport;
 use super::result;
 use super::statement::CasStatement;
 use bytes::Bytes;
@@ -73,15 +74,10 @@ pub fn fuzz_condition(data: &[u8]) {
     let (FuzzedPartition { table, partition, rows, .. }, statement) =
         (&*FIXTURE, &Bytes::copy_from_slice(data));
     let (current, request_id, scope) = (Some(rows), [0; 16], &PaxosScope::Global);
-    _ = ConditionEvaluator.evaluate(CasInput {
-        table,
-        partition,
-        statement,
-        current,
-        now: NOW,
-        request_id,
-        scope,
-    });
+    let input = CasInput { table, partition, statement, current, now: NOW, request_id, scope };
+    _ = ConditionEvaluator.evaluate(input);
+    _ = ConditionEvaluator.report(input);
+    _ = RowReport::decode(statement);
     _ = result::decode(table, partition, &Vec::from_iter(table.columns()), statement);
 }
 

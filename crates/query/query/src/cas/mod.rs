@@ -2,10 +2,12 @@
 //!
 //! The node that receives a write encodes it as a [`statement`]. The partition's proposer, which may be another node,
 //! calls [`evaluate`] with the [`stored`] rows. That returns the changes, or the [`result`] of a failed condition.
+//! After the changes, it may add a [`report`] on the row.
 
 pub(crate) mod evaluate;
 #[cfg(feature = "testing")]
 mod fuzzing;
+mod report;
 mod result;
 mod statement;
 mod stored;
@@ -16,13 +18,15 @@ pub use statement::CasStatement;
 
 use crate::error::QueryError;
 use crate::replan::follow_truncation;
-use crate::result::QueryResult;
+use crate::result::{ConditionResult, QueryResult, WrittenVersion};
 use crate::select::key_too_long;
 use crate::services::ClientServices;
+use bytes::Bytes;
 use dunlin_cas::{CasOutcome, CasRequest};
 use dunlin_planner::expression::condition::RowCondition;
 use dunlin_planner::operation::{CasOperation, WriteOperation};
-use dunlin_types::MonoTime;
+use dunlin_types::{Micros, MonoTime};
+use report::RowReport;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,6 +61,7 @@ pub(crate) async fn execute(
             request_id: write.request.map(|id| id.into_bytes()),
             serial: cas.serial,
             consistency: write.consistency,
+            wants_report: cas.returns_version(),
             timeout: timeout.saturating_sub(elapsed),
         };
         let outcome = services.proposer.compare_and_set(request).await;
@@ -72,12 +77,31 @@ pub(crate) async fn execute(
         .map_err(|error| services.key_error(*error, table, partition).with_request(write.request))?
     {
         CasOutcome::Applied { .. } if !is_conditional => return Ok(QueryResult::Written { context: None }),
-        CasOutcome::Applied { written } => result::outcome_only(table, Some(written)),
+        CasOutcome::Applied { written, report } => ConditionResult {
+            version: report.and_then(|report| written_version(services, write, &cas, written, &report)),
+            ..result::outcome_only(table, Some(written))
+        },
         CasOutcome::NotApplied { result } => {
             result::decode(table, partition, &cas.result_columns(table), &result)?
         }
     };
     Ok(QueryResult::Conditional(Box::new(result)))
+}
+
+/// Returns the version in the proposer's report. The write is applied, so nothing here may make it fail.
+fn written_version(
+    services: &ClientServices,
+    write: &WriteOperation,
+    cas: &CasOperation,
+    written: Micros,
+    report: &Bytes,
+) -> Option<WrittenVersion> {
+    let report = RowReport::decode(report).ok()?;
+    let key = write.table.storage_key(&write.mutation.partition, cas.conditions.keys().next()?).ok()?;
+    Some(WrittenVersion {
+        context: services.tokens()?.seal_read(&write.table, &key, &report.context, report.digest),
+        fencing_token: if cas.renewal.is_some() { report.written } else { written },
+    })
 }
 
 /// Checks that each token of `IF CONTEXT` is from a read of the row that it tests.

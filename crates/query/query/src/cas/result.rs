@@ -114,7 +114,7 @@ pub(super) fn outcome_only(table: &Arc<TableDef>, written: Option<Micros>) -> Co
     let mut cells = ResultCells::default();
     put_applied(&mut cells, written.is_some());
     let columns = vec![ResultColumn::new("[applied]", ColumnType::Boolean)];
-    ConditionResult { table: Arc::clone(table), written, columns, cells }
+    ConditionResult { table: Arc::clone(table), written, version: None, columns, cells }
 }
 
 fn put_applied(cells: &mut ResultCells, is_applied: bool) {

@@ -8,7 +8,7 @@ use dunlin_cql::limits::CONDITION_BYTES_MAX;
 use dunlin_types::partition::key::{STATICS, is_row};
 use dunlin_types::record::row::Row;
 use dunlin_types::schema::{ColumnDef, ColumnId};
-use dunlin_types::{ErrorCode, Micros, Record, TableDef};
+use dunlin_types::{Context, ErrorCode, Micros, Record, TableDef};
 use smallvec::SmallVec;
 use std::cell::Cell;
 
@@ -71,6 +71,11 @@ impl<'a> StoredRows<'a> {
     pub fn digest(&self, suffix: &[u8]) -> Result<RowDigest, QueryError> {
         let Some(record) = self.record(suffix) else { return Ok(RowDigest::default()) };
         Ok(RowState::of_record(self.table, record, self.now).map_err(corrupt_record)?.digest)
+    }
+
+    /// Returns the causal context that a read of a row would have.
+    pub fn context(&self, suffix: &[u8]) -> Context {
+        self.record(suffix).map_or_else(Context::new, |record| record.context())
     }
 
     /// Returns the row that a change builds on, with its siblings combined.
