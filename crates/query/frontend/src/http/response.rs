@@ -17,6 +17,7 @@ use std::time::Duration;
 
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static("dunlin-context");
 pub(super) const TTL: HeaderName = HeaderName::from_static("dunlin-ttl");
+pub(super) const FENCING_TOKEN: HeaderName = HeaderName::from_static("dunlin-fencing-token");
 pub(super) const FALLBACKS: HeaderName = HeaderName::from_static("dunlin-fallbacks");
 pub(super) const WARNING: HeaderName = HeaderName::from_static("dunlin-warning");
 

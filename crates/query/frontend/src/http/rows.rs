@@ -1,7 +1,6 @@
 //! The result rows of a read as keys with their siblings, and as JSON.
 
 use super::response::BodyBuffer;
-use super::statement::only_value;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
 use dunlin_planner::expression::{NonFinite, write_json};
@@ -31,7 +30,7 @@ pub(super) struct KeyState<'a> {
     pub values: Vec<&'a [ReplyCell]>,
     /// Whether a deletion is concurrent with the values.
     pub is_deleted: bool,
-    /// Seconds until the last value expires.
+    /// Seconds until a read finds no value; `None` for never, and if it finds none now.
     pub ttl_s: Option<i32>,
     pub context: &'a str,
 }
@@ -48,12 +47,13 @@ impl<'a> KeyState<'a> {
             state.context = text_of(&functions[0]);
 
             // A row can outlive its only value, which is then as good as deleted. An empty collection is null too.
-            let lacks_value = values == [ReplyCell::Null] && !table.regulars()[0].is_multi_cell;
+            let is_collection = |column: &ColumnDef| column.is_multi_cell && !column.ty.is_scalar();
+            let lacks_value = values == [ReplyCell::Null] && !is_collection(&table.regulars()[0]);
             if bytes_of(&functions[1]) == [1] || lacks_value {
                 state.is_deleted = true;
                 continue;
             }
-            let ttl_s = only_value(table).and_then(|_| bytes_of(&functions[2]).try_into().ok());
+            let ttl_s = functions.get(2).and_then(|cell| bytes_of(cell).try_into().ok());
             state.ttl_s =
                 state.ttl_s.zip(ttl_s).map(|(longest, ttl_s)| longest.max(i32::from_be_bytes(ttl_s)));
             state.values.push(values);

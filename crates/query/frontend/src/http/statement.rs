@@ -45,7 +45,8 @@ pub(super) fn only_value(table: &TableDef) -> Option<&ColumnDef> {
 
 impl BoundStatement {
     /// Starts a `SELECT` or `WATCH` of the rows whose primary key begins with `key`. Its columns are the primary key,
-    /// the regular columns, the context, whether the sibling is a deletion, and the TTL of the [`only_value`].
+    /// the regular columns, the context, whether the sibling is a deletion, and the TTL of the [`only_value`] or
+    /// else of the row. Counters have no TTL.
     pub fn read(verb: &str, table: &TableDef, key: &[Bytes]) -> BoundStatement {
         let mut read = BoundStatement::default();
         read.push(verb);
@@ -55,6 +56,8 @@ impl BoundStatement {
         read.push(format_args!(" CONTEXT({0}), DELETED({0})", row_column(table)));
         if let Some(column) = only_value(table) {
             read.push(format_args!(", TTL({})", Quoted(&column.name)));
+        } else if !table.has_counters() {
+            read.push(format_args!(", ROW_TTL({})", row_column(table)));
         }
         read.table(" FROM", table);
         read.restrict(table, key);
@@ -63,11 +66,6 @@ impl BoundStatement {
 
     /// Appends a write of a whole row, which has one value for each regular column.
     pub fn put(&mut self, table: &TableDef, key: &[Bytes], row: Vec<BoundValue>, clauses: &WriteClauses) {
-        // `INSERT` has no other conditions than `NOT EXISTS` and `CONTEXT`.
-        let tests_value = clauses.condition == Some(Precondition::Absent) && only_value(table).is_some();
-        if tests_value || clauses.condition == Some(Precondition::Present) {
-            return self.update(table, key, row, clauses);
-        }
         self.table("INSERT INTO", table);
         for (index, column) in table.primary_key().iter().chain(table.regulars()).enumerate() {
             self.push(format_args!("{}{}", if index == 0 { " (" } else { ", " }, Quoted(&column.name)));
@@ -83,21 +81,29 @@ impl BoundStatement {
 
     /// Appends a renewal of the TTL. It is applied only if a read would find the key.
     pub fn renew(&mut self, table: &TableDef, key: &[Bytes], clauses: &WriteClauses) {
-        self.update(table, key, Vec::new(), clauses);
-        if clauses.condition.is_none() {
-            self.condition(table, Some(&Precondition::Present));
-        }
-    }
-
-    fn update(&mut self, table: &TableDef, key: &[Bytes], row: Vec<BoundValue>, clauses: &WriteClauses) {
         self.table("UPDATE", table);
         self.using(clauses);
-        for (index, (column, value)) in table.regulars().iter().zip(row).enumerate() {
-            self.push(format_args!("{} {} = ?", if index == 0 { " SET" } else { "," }, Quoted(&column.name)));
-            self.values.push(value);
+        self.restrict(table, key);
+        self.condition(table, clauses.condition.as_ref().or(Some(&Precondition::Present)));
+    }
+
+    /// Appends an increment of counters. `amounts` has an entry for each regular column, and not all are `None`.
+    pub fn increment(
+        &mut self,
+        table: &TableDef,
+        key: &[Bytes],
+        amounts: &[Option<i64>],
+        clauses: &WriteClauses,
+    ) {
+        self.table("UPDATE", table);
+        self.using(clauses);
+        let given =
+            table.regulars().iter().zip(amounts).filter_map(|(column, amount)| Some((column, (*amount)?)));
+        for (index, (column, amount)) in given.enumerate() {
+            let keyword = if index == 0 { " SET" } else { "," };
+            self.bind(format_args!("{keyword} {} +=", Quoted(&column.name)), amount.to_be_bytes().to_vec());
         }
         self.restrict(table, key);
-        self.condition(table, clauses.condition.as_ref());
     }
 
     /// Appends a deletion of the rows whose primary key begins with `key`.
@@ -183,11 +189,10 @@ impl BoundStatement {
     fn condition(&mut self, table: &TableDef, condition: Option<&Precondition>) {
         match condition {
             None => {}
-            Some(Precondition::Absent) if let Some(column) = only_value(table) => {
-                self.push(format_args!(" IF {} = null", Quoted(&column.name)))
-            }
-            Some(Precondition::Present) if let Some(column) = only_value(table) => {
-                self.push(format_args!(" IF {} != null", Quoted(&column.name)))
+            Some(Precondition::Absent | Precondition::Present) if let Some(column) = only_value(table) => {
+                let operator = if condition == Some(&Precondition::Absent) { "=" } else { "!=" };
+                // In `INSERT`, a column named `context` needs the quotes.
+                self.push(format_args!(r#" IF "{}" {operator} null"#, column.name.replace('"', r#""""#)));
             }
             Some(Precondition::Absent) => self.push(" IF NOT EXISTS"),
             Some(Precondition::Present) => self.push(" IF EXISTS"),
@@ -198,7 +203,7 @@ impl BoundStatement {
     }
 }
 
-/// Returns a column that stands for the row in `CONTEXT` and `DELETED`.
+/// Returns a column that stands for the row in `CONTEXT`, `DELETED` and `ROW_TTL`.
 fn row_column(table: &TableDef) -> Quoted<'_> {
     Quoted(&table.regulars().first().or(table.primary_key().last()).expect("a table has a key").name)
 }

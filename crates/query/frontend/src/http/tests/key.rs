@@ -176,8 +176,8 @@ fn mistakes_are_problems_that_change_nothing() {
             (400, "DELETE files/b", none, b"", "prefix"),
             (400, "DELETE files/b?prefix=", ("If-Match", "*"), b"", "one key"),
             (400, "DELETE files/b/?prefix=", none, b"", "prefix"),
-            (400, "PUT kv/a?ttl=5", ("If-Match", "*"), b"x", "ETag"),
-            (400, "PUT wide/1", ("If-Match", "*"), br#"{"a": 1}"#, "ETag"),
+            (400, "GET kv/a?sibling=-1", none, b"", "position"),
+            (400, "DELETE kv/a?sibling=0", none, b"", "sibling"),
             (400, "DELETE kv?prefix=", none, b"", "bucket"),
             (400, "GET kv?watch&prefix=a", none, b"", "bucket"),
             (405, "DELETE kv", none, b"", "key column key"),
@@ -206,7 +206,7 @@ fn key_whose_value_has_expired_is_not_renewed() {
                 .await;
         let mut client = TestHttpClient::connect(&node).await;
         client.put("leases/a?ttl=600", "ann").await;
-        client.expect(204, "PUT leases/a", &[("If-Match", "*")], "bob").await;
+        execute(&node, &["UPDATE leases SET v = 'bob' WHERE k = 'a'"]).await;
         node.advance_wall_clock(Duration::from_secs(5));
 
         let missing = client.get(404, "leases/a").await;

@@ -3,10 +3,14 @@
 
 mod access;
 mod bounds;
+mod bytes_only;
+mod counter;
 mod events;
+mod expiry;
 mod headers;
 mod key;
 mod large;
+mod lease;
 mod many;
 
 use super::session::HttpSession;

@@ -1,0 +1,37 @@
+//! What reads and writes of a key agree on: its media type, its entity tag, and the responses to a failed condition.
+
+use crate::http::problem::HttpProblem;
+use crate::http::response::{BYTES, HttpResponse, JSON, TEXT};
+use dunlin_types::TableDef;
+use dunlin_types::schema::ColumnType;
+use hyper::StatusCode;
+
+pub(super) const CHANGED: &str = "the key has changed since it was read: read it again";
+pub(super) const MISSING: &str = "the key does not exist";
+
+/// Returns the media type in which a table's values are served.
+pub(super) fn value_type(table: &TableDef) -> &'static str {
+    match table.regulars() {
+        [only] if only.ty == ColumnType::Blob => BYTES,
+        [only] if only.ty.is_scalar() => TEXT,
+        _ => JSON,
+    }
+}
+
+/// Returns the `ETag` of the version of a key that has this context: that of its value, or else of the JSON of its row.
+pub(super) fn entity_tag(table: &TableDef, schema_time: u64, context: &str, is_row: bool) -> String {
+    // JSON names the columns, so the same version of a key has another body after a change of the schema.
+    if is_row || value_type(table) == JSON {
+        format!("\"{context}.{schema_time:x}{}\"", u8::from(is_row))
+    } else {
+        format!("\"{context}\"")
+    }
+}
+
+pub(super) fn failed_condition(detail: &str) -> HttpResponse {
+    HttpProblem::invalid(detail).with_status(StatusCode::PRECONDITION_FAILED).into_response()
+}
+
+pub(super) fn not_found(detail: &str) -> HttpResponse {
+    HttpProblem::invalid(detail).with_status(StatusCode::NOT_FOUND).into_response()
+}
