@@ -222,12 +222,12 @@ fn scalar(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
 /// The duration that is an empty string in JSON.
 const ZERO_DURATION: &str = "0s";
 
-/// The form of NaN and the infinities, for which JSON has no numbers.
-#[derive(Clone, Copy)]
+/// The form of the numbers that a reader of JSON cannot keep: NaN, the infinities, and those that a double would change.
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum NonFinite {
-    /// `null`, as in Cassandra.
+    /// As in Cassandra: `null` for NaN and the infinities, and a number for all others.
     Null,
-    /// A string such as `"NaN"`, which is parsed back to the same value.
+    /// A string such as `"NaN"`, `"9007199254740993"` or `"1.50"`, which is parsed back to the same value.
     Text,
 }
 
@@ -378,11 +378,29 @@ fn scalar_json(ty: &ColumnType, value: &Bytes, non_finite: NonFinite) -> String 
             NonFinite::Null => "null".to_owned(),
             NonFinite::Text => string(&text),
         },
+        ColumnType::Bigint | ColumnType::Counter | ColumnType::Varint | ColumnType::Decimal
+            if non_finite == NonFinite::Text && !survives_as_double(&text) =>
+        {
+            string(&text)
+        }
         ColumnType::Timestamp => string(&text.replace('T', " ")),
         ColumnType::Duration if text == ZERO_DURATION => string(""),
         _ if is_number(ty) || *ty == ColumnType::Boolean => text,
         _ => string(&text),
     }
+}
+
+/// Returns whether a program that reads an integer or a decimal as a double, as JavaScript does, prints the same text.
+fn survives_as_double(text: &str) -> bool {
+    /// The largest integer that shares its double with no other (RFC 7493, 2.2).
+    const SAFE_INTEGER_MAX: u64 = (1 << f64::MANTISSA_DIGITS) - 1;
+
+    if let Ok(integer) = text.parse::<i64>() {
+        return integer.unsigned_abs() <= SAFE_INTEGER_MAX;
+    }
+    // With more digits, languages differ in which text they print for a double.
+    let digits = text.trim_start_matches(['-', '0', '.']).bytes().filter(u8::is_ascii_digit).count();
+    digits <= f64::DIGITS as usize && text.parse::<f64>().is_ok_and(|double| double.to_string() == text)
 }
 
 /// Returns the key of a result column in a row of `SELECT JSON`, or that of a field.
