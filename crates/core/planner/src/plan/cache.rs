@@ -4,6 +4,8 @@
 //! The cache never changes a result. A shape is used only if each literal is a whole value, because a marker inside an
 //! expression can get another type than a literal. The cache also reports no errors: the caller plans such a statement
 //! from its text.
+//!
+//! HTTP has bind markers of its own, and finds its plans by their text.
 
 use super::planner::SessionState;
 use super::prepared::PreparedStatement;
@@ -144,12 +146,14 @@ fn ends_with_request(text: &str) -> bool {
         && matches!(tokens(text).last(), Some(TokenKind::Word(word)) if word.eq_ignore_ascii_case(KEYWORD))
 }
 
-/// The plans of recent shapes, for one version of the schema.
+/// The plans of recent shapes and texts, for one version of the schema. A plan does not depend on a role.
 #[derive(Debug, Default)]
 pub struct PlanCache {
     schema: Weak<Schema>,
     /// `None` for a shape whose statements must be planned from their text.
     plans: BTreeMap<Vec<u8>, Option<Arc<PreparedStatement>>>,
+    /// The plans of statements with bind markers, by the session's keyspace and by their text.
+    texts: BTreeMap<String, BTreeMap<String, Arc<PreparedStatement>>>,
     bytes: usize,
 }
 
@@ -166,30 +170,36 @@ impl PlanCache {
             return plan.clone();
         }
         let plan = shape.prepare(schema).map(Arc::new);
-        self.insert(&shape.key, plan.clone());
+        self.bytes += counted_bytes(shape.key.len(), plan.as_deref());
+        self.plans.insert(shape.key.clone(), plan.clone());
         plan
     }
 
-    /// Returns the plan of a statement that has bind markers and names its keyspaces, and makes it at the first use.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `prepare` does.
-    pub fn get_or_prepare<E>(
+    /// Returns the plan that [`PlanCache::insert_text`] has stored for a statement in a session with this keyspace.
+    pub fn get_text(
         &mut self,
+        keyspace: &str,
         text: &str,
         schema: &Arc<Schema>,
-        prepare: impl FnOnce() -> Result<PreparedStatement, E>,
-    ) -> Result<Arc<PreparedStatement>, E> {
+    ) -> Option<Arc<PreparedStatement>> {
         self.clear_if_stale(schema);
-        if let Some(Some(plan)) = self.plans.get(text.as_bytes()) {
-            return Ok(Arc::clone(plan));
+        self.texts.get(keyspace)?.get(text).cloned()
+    }
+
+    /// Stores the plan of a statement that was prepared under `schema`, unless its text is long.
+    pub fn insert_text(
+        &mut self,
+        keyspace: &str,
+        text: &str,
+        schema: &Arc<Schema>,
+        plan: &Arc<PreparedStatement>,
+    ) {
+        self.clear_if_stale(schema);
+        let key_bytes = keyspace.len() + text.len();
+        if key_bytes <= SHAPE_BYTES_MAX {
+            self.bytes += counted_bytes(key_bytes, Some(plan));
+            self.texts.entry(keyspace.to_owned()).or_default().insert(text.to_owned(), Arc::clone(plan));
         }
-        let plan = Arc::new(prepare()?);
-        if text.len() <= SHAPE_BYTES_MAX {
-            self.insert(text.as_bytes(), Some(Arc::clone(&plan)));
-        }
-        Ok(plan)
     }
 
     fn clear_if_stale(&mut self, schema: &Arc<Schema>) {
@@ -197,10 +207,10 @@ impl PlanCache {
             *self = PlanCache { schema: Arc::downgrade(schema), ..PlanCache::default() };
         }
     }
+}
 
-    fn insert(&mut self, key: &[u8], plan: Option<Arc<PreparedStatement>>) {
-        let columns = plan.as_deref().and_then(PreparedStatement::columns).map_or(0, <[_]>::len);
-        self.bytes += BYTES_PER_SHAPE_BYTE * key.len() + BYTES_PER_COLUMN * columns;
-        self.plans.insert(key.to_owned(), plan);
-    }
+/// Returns the size that is counted for a plan with a key of `key_bytes`.
+fn counted_bytes(key_bytes: usize, plan: Option<&PreparedStatement>) -> usize {
+    let columns = plan.and_then(PreparedStatement::columns).map_or(0, <[_]>::len);
+    BYTES_PER_SHAPE_BYTE * key_bytes + BYTES_PER_COLUMN * columns
 }

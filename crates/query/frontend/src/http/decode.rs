@@ -67,11 +67,9 @@ pub(super) async fn with_json<T: Send + 'static>(
 }
 
 /// Parses a JSON object. serde alone would also read a struct from an array.
-pub(super) fn object<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, HttpProblem> {
+pub(super) fn object<'a, T: Deserialize<'a>>(json: &'a [u8], example: &str) -> Result<T, HttpProblem> {
     if !json.trim_ascii_start().starts_with(b"{") {
-        return Err(HttpProblem::invalid(
-            r#"expected a JSON object, as in {"get": ["a"]} or {"put": [{"key": "a", "value": "x"}], "delete": [{"key": "b"}]}"#,
-        ));
+        return Err(HttpProblem::invalid(format!("expected a JSON object, as in {example}")));
     }
     parse(json)
 }

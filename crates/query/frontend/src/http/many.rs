@@ -1,14 +1,14 @@
-//! Requests for several keys: listings, deletions by prefix, and lists of keys to read or to write.
+//! Requests for several keys: deletions by prefix, and lists of keys to read or to write.
 
 use super::decode::{self, JsonDecoder};
 use super::problem::HttpProblem;
 use super::request::{TableRequest, statement_ids};
 use super::response::{self, BodyBuffer, HttpResponse, JSON};
-use super::rows::{KeyState, ReadResult, key_cells};
+use super::rows::{KeyState, key_cells};
 use super::session::RequestExecutor;
 use super::statement::{BoundStatement, WriteClauses};
 use bytes::Bytes;
-use dunlin_cql::limits::{MARKERS_MAX, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX};
+use dunlin_cql::limits::MARKERS_MAX;
 use dunlin_planner::value::key::encode_clustering;
 use dunlin_query::QueryError;
 use dunlin_query::pacer::Pacer;
@@ -17,7 +17,6 @@ use dunlin_types::{ErrorCode, TableDef};
 use futures::future::join_all;
 use hyper::StatusCode;
 use serde::{Deserialize, Deserializer};
-use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,56 +26,8 @@ use uuid::Uuid;
 const KEYS_MAX: usize = 1000;
 /// Number of keys of a `POST` that are read concurrently.
 const KEYS_IN_PARALLEL: usize = 32;
-
-/// Returns one page of the rows whose key begins with the path and the prefix.
-pub(super) async fn list(
-    executor: &mut RequestExecutor,
-    request: &TableRequest,
-) -> Result<HttpResponse, HttpProblem> {
-    let TableRequest { table, key, .. } = request;
-    request.check_parameters(&["prefix", "limit", "page"])?;
-    let limit = request.parsed("limit")?.unwrap_or(PAGE_ROWS_DEFAULT);
-    if !(1..=PAGE_ROWS_MAX).contains(&limit) {
-        return Err(HttpProblem::invalid(format!("limit must be between 1 and {PAGE_ROWS_MAX}")));
-    }
-    executor.state.page_rows = Some(limit);
-
-    let mut select = BoundStatement::read("SELECT", table, key);
-    select.prefix(table, key, request.parameter("prefix").unwrap_or_default())?;
-    if key.len() < table.partition_key().len() {
-        select.push(" ALLOW FILTERING");
-        executor
-            .warn("this listing scans the whole table, because the path lacks the partition key".to_owned());
-    }
-    if let Some(page) = request.parameter("page").filter(|page| !page.is_empty()) {
-        select.bind(" USING PAGE", page.to_owned());
-    }
-
-    loop {
-        let result = executor.read(select.clone()).await?;
-        let (rows, table) = (result.rows.len(), Arc::clone(table));
-        let encoded = executor.encode(result, move |result, body| encode_page(&table, result, body)).await;
-        if !executor.shorten_pages(rows, &encoded) {
-            return encoded;
-        }
-    }
-}
-
-fn encode_page(
-    table: &TableDef,
-    result: &ReadResult,
-    mut body: BodyBuffer,
-) -> Result<HttpResponse, HttpProblem> {
-    let key_columns = table.primary_key().len();
-    let keys = result.rows.chunk_by(|a, b| a[..key_columns] == b[..key_columns]);
-    let states = keys.map(|rows| KeyState::new(table, rows.iter().map(Vec::as_slice)));
-    let present = states.filter(|state| state.is_row() && !state.values.is_empty());
-
-    body.push(r#"{"rows":["#)?;
-    body.push_list(present, |out, state| state.write_object(out))?;
-    body.push(format!("],\"page\":{}}}\n", json!(result.page)))?;
-    Ok(body.into_response(StatusCode::OK, JSON))
-}
+/// The bodies that an error shows.
+const EXAMPLE: &str = r#"{"get": ["a"]} or {"put": [{"key": "a", "value": "x"}], "delete": [{"key": "b"}]}"#;
 
 /// Deletes the rows whose key begins with the path and the prefix.
 pub(super) async fn delete_prefix(
@@ -169,7 +120,7 @@ fn decode_lists(
     body: &[u8],
     id: Option<Uuid>,
 ) -> Result<KeysRequest, HttpProblem> {
-    let KeyLists { get, put, delete } = decode::object(body)?;
+    let KeyLists { get, put, delete } = decode::object(body, EXAMPLE)?;
     let writes = put.len() + delete.len();
     // A put has a marker for each column, its TTL, its context and its id.
     let max = KEYS_MAX.min(MARKERS_MAX / (decoder.table.columns().len() + 3));
@@ -199,14 +150,14 @@ fn decode_lists(
         Ok(key)
     };
     for item in put {
-        let PutItem { key, value, context, ttl } = decode::object(item.get().as_bytes())?;
+        let PutItem { key, value, context, ttl } = decode::object(item.get().as_bytes(), EXAMPLE)?;
         batch.push(" ");
         let clauses = WriteClauses { context, ttl_s: ttl, request: ids.next(), condition: None };
         batch.put(decoder.table, &unique_key(key)?, decoder.row(value)?, &clauses);
         batch.push(";");
     }
     for item in delete {
-        let DeleteItem { key, context } = decode::object(item.get().as_bytes())?;
+        let DeleteItem { key, context } = decode::object(item.get().as_bytes(), EXAMPLE)?;
         batch.push(" ");
         let clauses = WriteClauses { context, request: ids.next(), ..WriteClauses::default() };
         batch.delete(decoder.table, &unique_key(key)?, &clauses);
@@ -226,7 +177,8 @@ fn row_identity(table: &TableDef, key: &[Bytes]) -> (Vec<Bytes>, Vec<u8>) {
     (partition.to_vec(), clustering)
 }
 
-/// Reads each key with a statement of its own, because `IN` cannot list keys of several columns.
+/// Reads each key with a statement of its own, because `IN` returns no context for a missing key, and cannot list keys
+/// of several columns.
 async fn read_keys(
     executor: &RequestExecutor,
     request: &TableRequest,

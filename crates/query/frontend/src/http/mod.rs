@@ -1,17 +1,23 @@
 //! The HTTP interface, which `docs/reference/http.md` specifies.
 //!
 //! hyper parses the requests of a `connection`. `routes` checks access and picks a handler: `key` for one key, `many`
-//! for several, `events` for a watch. A handler builds a `statement` with bound values, has the `session` execute it
-//! like that of any other protocol, and encodes its `rows` or its `problem`.
+//! for several, `listing` for a range, `events` for a watch. A handler builds a `statement` with bound values, has the
+//! `session` `plan` and execute it like that of any other protocol, and encodes its `rows` or its `problem`. `query` does
+//! so for a statement that the client has written (`client_statement`). `health` answers load balancers.
 
 pub mod accept;
+mod client_statement;
 pub(crate) mod connection;
 mod decode;
 mod events;
+mod health;
 mod key;
+mod listing;
 mod many;
 mod origin;
+mod plan;
 pub(crate) mod problem;
+mod query;
 mod request;
 mod response;
 mod routes;

@@ -56,7 +56,9 @@ impl OriginPolicy {
             return Ok(());
         }
         let why = format!(
-            "unknown host name {host:?}: connect to the node by IP address, or add the name to admin.names"
+            "unknown host name {host:?}: connect to the node by IP address, or add the name to admin.names. \
+             If it is not the name that the client used, let the proxy pass that on; in nginx, add \
+             `proxy_set_header Host $http_host;`"
         );
         Err((StatusCode::MISDIRECTED_REQUEST, why))
     }

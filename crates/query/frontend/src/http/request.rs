@@ -1,7 +1,8 @@
-//! The parts of a request to a table: its key, parameters and headers.
+//! The parts of a request: its parameters and headers, and the table and key in its path.
 
 use super::problem::HttpProblem;
 use bytes::Bytes;
+use dunlin_cql::limits::{PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX};
 use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_planner::{SessionState, user_table};
 use dunlin_query::ClientServices;
@@ -9,18 +10,22 @@ use dunlin_query::statement::hashed_id;
 use dunlin_types::TableDef;
 use dunlin_types::display::listed;
 use dunlin_types::schema::ColumnDef;
-use hyper::HeaderMap;
 use hyper::http::request::Parts;
+use hyper::{HeaderMap, Uri};
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::iter::successors;
+use std::ops::Deref;
 use std::str::FromStr;
 use std::sync::Arc;
 use uuid::Uuid;
 
 /// Headers that restrict a write. A request that ignored one could overwrite what its client meant to keep.
 const WRITE_HEADERS: [&str; 3] = ["Dunlin-Context", "If-Match", "If-None-Match"];
+
+/// Parameters of a listing.
+pub(super) const LISTING_PARAMETERS: [&str; 6] = ["prefix", "start", "reverse", "keys_only", "limit", "page"];
 
 /// Maximum number of entity tags in `If-Match`. A write may take a round of Paxos for each.
 const TAGS_MAX: usize = 16;
@@ -33,8 +38,21 @@ pub(super) struct TableRequest {
     /// Values of the first columns of the primary key.
     pub key: Vec<Bytes>,
     pub body: Bytes,
+    options: RequestOptions,
+}
+
+/// The parameters and headers of any request.
+pub(super) struct RequestOptions {
     pub headers: HeaderMap,
     parameters: BTreeMap<String, String>,
+}
+
+impl Deref for TableRequest {
+    type Target = RequestOptions;
+
+    fn deref(&self) -> &RequestOptions {
+        &self.options
+    }
 }
 
 impl TableRequest {
@@ -43,18 +61,19 @@ impl TableRequest {
         let mut segments = head.uri.path().strip_prefix("/v1/").unwrap_or_default().splitn(3, '/');
         let (Some(keyspace), Some(table)) = (segments.next(), segments.next()) else {
             return Err(HttpProblem::invalid(
-                "the path must be /v1/KEYSPACE/TABLE/KEY, such as /v1/dunlin/kv/cart; see /v1/openapi.json",
+                "the path must be /v1/KEYSPACE/TABLE/KEY, such as /v1/dunlin/kv/cart, or else /v1/statement or \
+                 /health; see /v1/openapi.json",
             ));
         };
         let view = services.view();
         let table = user_table(&view.schema, &decode(keyspace)?, &decode(table)?)
             .map_err(|error| services.planning_error(error.into()))?;
-        let parameters = parse_query(head.uri.query().unwrap_or_default())?;
+        let options = RequestOptions::parse(&head.uri, head.headers)?;
 
         let columns = table.primary_key();
         let mut texts: Vec<&str> = segments.flat_map(|key| key.splitn(columns.len(), '/')).collect();
         // Except in a listing, a final slash is an empty key, so that a script with an unset variable names no other rows.
-        let lists = ["prefix", "limit", "page", "watch"].iter().any(|name| parameters.contains_key(*name));
+        let lists = LISTING_PARAMETERS.iter().chain(&["watch"]).any(|name| options.parameter(name).is_some());
         if lists && head.method.is_safe() {
             texts.pop_if(|last| last.is_empty());
         }
@@ -62,12 +81,30 @@ impl TableRequest {
         let key = key.collect::<Result<_, _>>()?;
 
         let schema_time = view.schema.version().0.0;
-        Ok(TableRequest { table, schema_time, key, body, headers: head.headers, parameters })
+        Ok(TableRequest { table, schema_time, key, body, options })
     }
 
     /// Returns whether the path has the whole primary key.
     pub fn names_row(&self) -> bool {
         self.key.len() == self.table.primary_key().len()
+    }
+
+    /// Fails if there is a prefix, but the path does not name a partition.
+    pub fn check_prefix_is_slice(&self) -> Result<(), HttpProblem> {
+        if self.parameters.contains_key("prefix") && self.key.len() < self.table.partition_key().len() {
+            return Err(HttpProblem::invalid(
+                "a prefix can be watched or deleted only within a partition: use a table with PRIMARY KEY (bucket, name), \
+                 and put the bucket in the path",
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl RequestOptions {
+    /// Decodes the parameters.
+    pub fn parse(uri: &Uri, headers: HeaderMap) -> Result<RequestOptions, HttpProblem> {
+        Ok(RequestOptions { headers, parameters: parse_query(uri.query().unwrap_or_default())? })
     }
 
     /// Fails if there is a parameter besides `consistency`, `strict` and `allowed`.
@@ -81,18 +118,7 @@ impl TableRequest {
         )))
     }
 
-    /// Fails if there is a prefix, but the path does not name a partition.
-    pub fn check_prefix_is_slice(&self) -> Result<(), HttpProblem> {
-        if self.parameters.contains_key("prefix") && self.key.len() < self.table.partition_key().len() {
-            return Err(HttpProblem::invalid(
-                "a prefix can be watched or deleted only within a partition: use a table with PRIMARY KEY (bucket, name), \
-                 and put the bucket in the path",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Fails if a write of several keys has a context or a condition.
+    /// Fails if a write of several keys, or a statement, has a context or a condition.
     pub fn check_unconditional(&self) -> Result<(), HttpProblem> {
         match WRITE_HEADERS.iter().find(|name| self.headers.contains_key(**name)) {
             Some(name) => Err(HttpProblem::invalid(format!("{name} applies only to a request for one key"))),
@@ -108,6 +134,15 @@ impl TableRequest {
     pub fn parsed<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, HttpProblem> {
         let parsed = self.parameter(name).map(str::parse).transpose();
         parsed.map_err(|error| HttpProblem::invalid(format!("invalid parameter {name}: {error}")))
+    }
+
+    /// Returns whether a parameter is true, or is given without a value.
+    pub fn flag(&self, name: &str) -> Result<bool, HttpProblem> {
+        match self.parameter(name).map(str::to_ascii_lowercase).as_deref() {
+            None | Some("false" | "0") => Ok(false),
+            Some("" | "true" | "1") => Ok(true),
+            Some(_) => Err(HttpProblem::invalid(format!("parameter {name} must be true or false"))),
+        }
     }
 
     /// Returns the consistency levels as the settings of a session.
@@ -166,6 +201,13 @@ impl TableRequest {
         }
         Ok(Some(Uuid::parse_str(key).unwrap_or_else(|_| hashed_id(blake3::hash(key.as_bytes())))))
     }
+}
+
+/// Returns the size of a page in rows, given the `limit` of a request.
+pub(super) fn page_rows(limit: Option<u32>) -> Result<u32, HttpProblem> {
+    Some(limit.unwrap_or(PAGE_ROWS_DEFAULT))
+        .filter(|rows| (1..=PAGE_ROWS_MAX).contains(rows))
+        .ok_or_else(|| HttpProblem::invalid(format!("limit must be between 1 and {PAGE_ROWS_MAX}")))
 }
 
 /// Returns a request id for each statement of a request, beginning with its own; none if it has none.

@@ -1,10 +1,10 @@
 //! Access control for every request, and the choice of its handler.
 
 use super::problem::HttpProblem;
-use super::request::TableRequest;
+use super::request::{RequestOptions, TableRequest};
 use super::response::{self, BYTES, EVENT_STREAM, FALLBACKS, HttpResponse, JSON, TEXT, WARNING, add_header};
 use super::session::{HttpSession, RequestExecutor};
-use super::{accept, events, key, many, write_headers};
+use super::{accept, events, health, key, listing, many, query, write_headers};
 use bytes::Bytes;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_types::ErrorCode;
@@ -14,6 +14,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use std::sync::Arc;
 
+const STATEMENT_PATH: &str = "/v1/statement";
 const OPENAPI_PATH: &str = "/v1/openapi.json";
 const OPENAPI: &[u8] = include_bytes!("openapi.json");
 
@@ -37,11 +38,13 @@ const CORS_HEADERS: [StaticHeader; 5] = [
     static_header("access-control-allow-methods", "GET, HEAD, PUT, PATCH, POST, DELETE"),
     static_header(
         "access-control-allow-headers",
-        "Authorization, Content-Type, Dunlin-Context, Idempotency-Key, If-Match, If-None-Match, Last-Event-ID",
+        "Authorization, Content-Type, Dunlin-Context, Idempotency-Key, If-Match, If-None-Match, If-Range, \
+         Last-Event-ID, Range",
     ),
     static_header(
         "access-control-expose-headers",
-        "Dunlin-Context, Dunlin-Fallbacks, Dunlin-TTL, Dunlin-Warning, ETag, Retry-After",
+        "Accept-Ranges, Content-Range, Dunlin-Context, Dunlin-Fallbacks, Dunlin-Fencing-Token, Dunlin-TTL, \
+         Dunlin-Warning, ETag, Retry-After",
     ),
     static_header("access-control-max-age", "600"),
 ];
@@ -58,11 +61,14 @@ pub(super) struct RequestAccess {
 pub(super) async fn check_access(session: &HttpSession, head: &Parts) -> RequestAccess {
     if let Err(rejection) = session.policy.check_request(head) {
         session.log_out();
-        return RequestAccess { login: Err(foreign_request(rejection)), origin: None };
+        // Load balancers send any host name, or none, and the result of a health check has no data.
+        let login = if health::is_check(head) { Ok(None) } else { Err(foreign_request(rejection)) };
+        return RequestAccess { login, origin: None };
     }
     // A browser sends its preflight request without credentials.
-    let is_public =
-        head.method == Method::OPTIONS || head.method.is_safe() && head.uri.path() == OPENAPI_PATH;
+    let is_public = head.method == Method::OPTIONS
+        || head.method.is_safe() && head.uri.path() == OPENAPI_PATH
+        || health::is_check(head);
     let login =
         if is_public { Ok(None) } else { session.login(head.headers.get(header::AUTHORIZATION)).await };
     RequestAccess { login, origin: head.headers.get(header::ORIGIN).cloned() }
@@ -122,9 +128,22 @@ async fn route(
     let method = head.method.clone();
     let is_read = matches!(method, Method::GET | Method::HEAD);
     match head.uri.path() {
+        _ if health::is_check(&head) => return Ok(health::check(session, head)),
         _ if method == Method::OPTIONS => return Ok(response::empty(StatusCode::NO_CONTENT)),
         OPENAPI_PATH if is_read => return Ok(response::full(StatusCode::OK, JSON, OPENAPI.into())),
         OPENAPI_PATH => return Ok(wrong_method("GET, HEAD", "the description can only be read")),
+        path if health::PATHS.contains(&path) => {
+            return Ok(wrong_method("GET, HEAD", "the health can only be read"));
+        }
+        STATEMENT_PATH if method == Method::POST => {
+            let options = RequestOptions::parse(&head.uri, head.headers)?;
+            let mut executor = RequestExecutor::new(Arc::clone(session), login, options.levels()?);
+            let response = boxed(query::run(&mut executor, &options, body)).await?;
+            return Ok(with_warnings(response, executor));
+        }
+        STATEMENT_PATH => {
+            return Ok(wrong_method("POST", &format!("send a body such as {}", query::EXAMPLE)));
+        }
         _ => {}
     }
 
@@ -143,12 +162,12 @@ async fn route(
         return boxed(events::watch(executor, &request)).await;
     }
 
-    let mut response = match method {
+    let response = match method {
         _ if is_read && request.names_row() => key::read(&executor, &request).await?,
         Method::PUT | Method::PATCH | Method::DELETE if request.names_row() => {
             key::write(&executor, &method, &request).await?
         }
-        _ if is_read => boxed(many::list(&mut executor, &request)).await?,
+        _ if is_read => boxed(listing::list(&mut executor, &request)).await?,
         Method::POST if request.key.is_empty() => boxed(many::get_or_write(&executor, &request)).await?,
         Method::DELETE if !request.key.is_empty() || request.parameter("prefix").is_some() => {
             boxed(many::delete_prefix(&executor, &request)).await?
@@ -160,14 +179,18 @@ async fn route(
             wrong_method(allowed, &format!("the path has no value for key column {missing}"))
         }
     };
+    Ok(with_warnings(response, executor))
+}
 
+/// Adds the warnings and the number of fallbacks of a request's statements to its response.
+fn with_warnings(mut response: HttpResponse, executor: RequestExecutor) -> HttpResponse {
     if let fallbacks @ 1.. = executor.fallbacks.into_inner() {
         add_header(&mut response, FALLBACKS, &fallbacks.to_string());
     }
     for warning in executor.warnings.into_inner() {
         add_header(&mut response, WARNING, &warning);
     }
-    Ok(response)
+    response
 }
 
 fn wrong_method(allowed: &str, hint: &str) -> HttpResponse {

@@ -1,19 +1,19 @@
 //! The login of an HTTP request, and the execution of its statements.
 
 use super::origin::OriginPolicy;
+use super::plan::{HttpStatement, plan};
 use super::problem::HttpProblem;
 use super::response::BodyBuffer;
 use super::rows::ReadResult;
 use super::statement::BoundStatement;
 use data_encoding::BASE64;
-use dunlin_cql::{ReplyCell, parse_with_markers};
+use dunlin_cql::ReplyCell;
 use dunlin_planner::operation::authorization::AuthRequirement;
-use dunlin_planner::{Operation, PreparedStatement, SessionState};
+use dunlin_planner::{FunctionSources, SessionState};
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::{ClientServices, Entrance, LONG_BYTES, QueryError, QueryResult, RequestBudget, execute};
+use dunlin_query::{ClientServices, Entrance, LONG_BYTES, QueryError, QueryResult, execute};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{blocking, boxed};
-use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::Secret;
 use hyper::header::HeaderValue;
 use parking_lot::Mutex;
@@ -33,6 +33,8 @@ pub(crate) struct HttpSession {
     /// Number of bytes that hyper has read since it last passed on a head or a part of a body. Only the connection's task
     /// uses it.
     pub(super) unparsed_bytes: AtomicUsize,
+    /// Clock and randomness for the functions in a client's statements.
+    pub(super) sources: FunctionSources,
     certificate: Option<Arc<AuthenticatedUser>>,
     /// The last login, and the hash of its `Authorization` header if it had one.
     last_login: Mutex<Option<(Option<blake3::Hash>, Arc<AuthenticatedUser>)>>,
@@ -47,9 +49,10 @@ impl HttpSession {
         policy: Arc<OriginPolicy>,
         certificate: Option<Arc<AuthenticatedUser>>,
     ) -> Arc<HttpSession> {
+        let sources = FunctionSources::new(services.runtime().clone(), services.time().clone());
         let entrance = Entrance::new(services);
         let (unparsed_bytes, last_login, date) = Default::default();
-        Arc::new(HttpSession { entrance, policy, unparsed_bytes, certificate, last_login, date })
+        Arc::new(HttpSession { entrance, policy, unparsed_bytes, sources, certificate, last_login, date })
     }
 
     /// Returns and resets [`HttpSession::unparsed_bytes`].
@@ -155,15 +158,15 @@ impl RequestExecutor {
     }
 
     /// Plans and executes a statement. Not cancel-safe for a write.
-    pub async fn execute(&self, statement: BoundStatement) -> Result<QueryResult, HttpProblem> {
+    pub async fn execute(&self, statement: impl HttpStatement) -> Result<QueryResult, HttpProblem> {
         let entrance @ Entrance { services, client, .. } = &self.session.entrance;
         let runtime = &**services.runtime();
         if let Some(until) = client.take_pause() {
             runtime.sleep(until.since(runtime.mono())).await;
         }
-        let text = statement.text.as_str();
+        let text = statement.text();
         let started = entrance.arrive(text).map_err(HttpProblem::recorded)?;
-        let planned = self.plan(&statement).await.map_err(HttpProblem::recorded)?;
+        let planned = plan(entrance, &self.state, &statement).await.map_err(HttpProblem::recorded)?;
         let mut planned = entrance.begin(self.login.clone(), text, planned, started);
         planned.ensure_request_id(runtime);
         let response = execute::run(services, &mut planned, false).await;
@@ -211,22 +214,31 @@ impl RequestExecutor {
         blocking(&**self.session.entrance.services.runtime(), work).await.ok_or_else(QueryError::stopping)?
     }
 
-    /// Runs `encode` on the result of a read and an empty body. A result that waits for another thread stays charged to
-    /// the node's memory.
+    /// Runs `encode` on the result of a read and an empty body.
     pub async fn encode<T: Send + 'static>(
         &self,
         result: ReadResult,
         encode: impl FnOnce(&ReadResult, BodyBuffer) -> Result<T, HttpProblem> + Send + 'static,
     ) -> Result<T, HttpProblem> {
-        let services = &self.session.entrance.services;
         let bytes: usize = result.rows.iter().flatten().map(ReplyCell::approximate_size).sum();
-        let _reserved = (bytes >= LONG_BYTES).then(|| services.reserve_work(bytes)).transpose()?;
-
         // The JSON of a nested value can be far larger than the value.
         let is_nested = |cell: &ReplyCell| matches!(cell, ReplyCell::Value(ty, _) if !ty.is_scalar());
-        let is_long = bytes >= LONG_BYTES || result.rows.iter().flatten().any(is_nested);
+        let may_grow = result.rows.iter().flatten().any(is_nested);
+        self.fill_body(bytes, may_grow, move |body| encode(&result, body)).await
+    }
+
+    /// Runs `fill` on an empty body; on another thread if the result of `bytes` that it encodes is long, or `may_grow` to
+    /// a long body. A result that waits for that thread stays charged to the node's memory.
+    pub async fn fill_body<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        may_grow: bool,
+        fill: impl FnOnce(BodyBuffer) -> Result<T, HttpProblem> + Send + 'static,
+    ) -> Result<T, HttpProblem> {
+        let services = &self.session.entrance.services;
+        let _reserved = (bytes >= LONG_BYTES).then(|| services.reserve_work(bytes)).transpose()?;
         let body = BodyBuffer::new(services);
-        self.compute(is_long, move || encode(&result, body)).await
+        self.compute(bytes >= LONG_BYTES || may_grow, move || fill(body)).await
     }
 
     /// Halves the size of pages if `encoded`, a page of `rows`, is too large to send. Returns whether it did, and the page
@@ -240,37 +252,4 @@ impl RequestExecutor {
         }
         is_too_long
     }
-
-    async fn plan(&self, statement: &BoundStatement) -> Result<(Box<Operation>, RequestBudget), QueryError> {
-        let entrance = &self.session.entrance;
-        let (text, bytes) = (statement.text.as_str(), statement.bytes());
-        let schema = Arc::clone(&entrance.services.view().schema);
-        let parse = || prepare(text, &schema, &self.state);
-        let cached = (text.len() < LONG_BYTES)
-            .then(|| entrance.services.plans.lock().get_or_prepare(text, &schema, parse))
-            .transpose()
-            .map_err(|error| entrance.reject([text], error))?;
-
-        if let Some(plan) = &cached
-            && bytes < LONG_BYTES
-        {
-            return entrance.plan_small(text, bytes, |meter| {
-                Ok(Box::new(plan.bind(&statement.values, &schema, &self.state, meter)?))
-            });
-        }
-
-        let (values, state) = (statement.values.clone(), self.state.clone());
-        boxed(entrance.plan_large(Arc::<str>::from(text), bytes, move |text, meter| {
-            let plan = match &cached {
-                Some(plan) => Arc::clone(plan),
-                None => Arc::new(prepare(text, &schema, &state)?),
-            };
-            Ok(Box::new(plan.bind(&values, &schema, &state, meter)?))
-        }))
-        .await
-    }
-}
-
-fn prepare(text: &str, schema: &Schema, state: &SessionState) -> Result<PreparedStatement, QueryError> {
-    Ok(PreparedStatement::new(parse_with_markers(text)?, schema, state)?)
 }

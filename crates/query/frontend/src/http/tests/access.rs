@@ -81,7 +81,11 @@ fn only_pages_of_allowed_origins_read_and_write() {
         {
             let response = client.expect(status, line, &allowed, put).await;
             assert_eq!(response.header("Access-Control-Allow-Origin"), "https://shop.example");
-            assert!(response.header("Access-Control-Expose-Headers").contains("Dunlin-Context"));
+            for name in ["Dunlin-Context", "Dunlin-Fencing-Token", "Content-Range", "Accept-Ranges"] {
+                assert!(response.header("Access-Control-Expose-Headers").contains(name));
+            }
+            let allowed = Vec::from_iter(response.header("Access-Control-Allow-Headers").split(", "));
+            assert!(allowed.contains(&"Range") && allowed.contains(&"If-Range"));
         }
     });
 }

@@ -5,9 +5,13 @@ mod access;
 mod bounds;
 mod events;
 mod headers;
+mod health;
 mod key;
 mod large;
+mod listing;
 mod many;
+mod numbers;
+mod query;
 
 use super::session::HttpSession;
 use super::{OriginPolicy, connection};
