@@ -8,10 +8,14 @@ mod counter;
 mod events;
 mod expiry;
 mod headers;
+mod health;
 mod key;
 mod large;
 mod lease;
+mod listing;
 mod many;
+mod numbers;
+mod query;
 
 use super::session::HttpSession;
 use super::{OriginPolicy, connection};
