@@ -44,6 +44,11 @@ pub(super) async fn watch(
     if !matches!(request.parameter("watch"), None | Some("" | "true" | "1")) {
         return Err(HttpProblem::invalid("parameter watch takes no value, or true"));
     }
+    if !request.member.is_empty() {
+        return Err(HttpProblem::invalid(
+            "a member cannot be watched: watch its document, without the member's path",
+        ));
+    }
     let last_id = request.header("Last-Event-ID")?.filter(|id| !id.is_empty());
     let mut source = EventSource {
         page_rows: executor.state.page_rows,

@@ -4,6 +4,7 @@ use super::problem::HttpProblem;
 use bytes::Bytes;
 use dunlin_cql::limits::{PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX};
 use dunlin_cql::text::cell_text::parse_cell;
+use dunlin_planner::value::document::{escape_name, members_column};
 use dunlin_planner::{SessionState, user_table};
 use dunlin_query::ClientServices;
 use dunlin_query::statement::hashed_id;
@@ -37,6 +38,8 @@ pub(super) struct TableRequest {
     pub schema_time: u64,
     /// Values of the first columns of the primary key.
     pub key: Vec<Bytes>,
+    /// JSON pointer to a member of a document; empty for a whole key.
+    pub member: String,
     pub body: Bytes,
     options: RequestOptions,
 }
@@ -71,17 +74,23 @@ impl TableRequest {
         let options = RequestOptions::parse(&head.uri, head.headers)?;
 
         let columns = table.primary_key();
-        let mut texts: Vec<&str> = segments.flat_map(|key| key.splitn(columns.len(), '/')).collect();
+        // The last column takes the rest of the path, unless that names a member.
+        let texts_max = if members_column(&table).is_some() { usize::MAX } else { columns.len() };
+        let mut texts: Vec<&str> = segments.flat_map(|key| key.splitn(texts_max, '/')).collect();
         // Except in a listing, a final slash is an empty key, so that a script with an unset variable names no other rows.
         let lists = LISTING_PARAMETERS.iter().chain(&["watch"]).any(|name| options.parameter(name).is_some());
         if lists && head.method.is_safe() {
             texts.pop_if(|last| last.is_empty());
         }
+        let mut member = String::new();
+        for name in texts.iter().skip(columns.len()) {
+            member.extend(["/", &escape_name(&decode(name)?)]);
+        }
         let key = columns.iter().zip(texts).map(|(column, text)| parse_value(column, &decode(text)?));
         let key = key.collect::<Result<_, _>>()?;
 
         let schema_time = view.schema.version().0.0;
-        Ok(TableRequest { table, schema_time, key, body, options })
+        Ok(TableRequest { table, schema_time, key, member, body, options })
     }
 
     /// Returns whether the path has the whole primary key.

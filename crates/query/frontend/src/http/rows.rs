@@ -4,6 +4,7 @@ use super::response::BodyBuffer;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
 use dunlin_planner::expression::{NonFinite, write_json};
+use dunlin_planner::value::document::members_column;
 use dunlin_query::{QueryError, QueryRows};
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};
@@ -70,6 +71,23 @@ impl<'a> KeyState<'a> {
         KeyState { key, context: result.context.as_deref().unwrap_or(state.context), ..state }
     }
 
+    /// Makes this the state of a member, given its value in each alternative of a document. An alternative that lacks the
+    /// member counts as its deletion.
+    pub fn narrow_to_member(&mut self) {
+        let mut distinct = Vec::new();
+        for value in self.values.drain(..) {
+            if value == [ReplyCell::Null] {
+                self.is_deleted = true;
+            } else if !distinct.contains(&value) {
+                distinct.push(value);
+            }
+        }
+        self.values = distinct;
+        if self.values.is_empty() {
+            self.clear();
+        }
+    }
+
     /// Makes this the state of a missing key.
     pub fn clear(&mut self) {
         self.values.clear();
@@ -103,7 +121,10 @@ impl<'a> KeyState<'a> {
     /// Writes one sibling: its only column, or else an object.
     pub fn write_value(&self, out: &mut BodyBuffer, value: &[ReplyCell]) -> Result<(), QueryError> {
         if let ([column], [cell]) = (self.table.regulars(), value) {
-            return write_column(out, column, cell);
+            return match cell {
+                ReplyCell::Value(_, json) if members_column(self.table).is_some() => out.push(json),
+                _ => write_column(out, column, cell),
+            };
         }
         out.push("{")?;
         out.push_list(self.table.regulars().iter().zip(value), |out, (column, cell)| {

@@ -4,6 +4,8 @@ use super::problem::HttpProblem;
 use bytes::Bytes;
 use dunlin_cql::prefix_end;
 use dunlin_cql::syntax::name::Quoted;
+use dunlin_cql::system::DOCUMENT_COLUMN;
+use dunlin_planner::value::document::members_column;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use dunlin_types::{BoundValue, TableDef};
 use std::fmt::{Display, Write};
@@ -48,12 +50,18 @@ impl BoundStatement {
     /// the regular columns, the context, whether the sibling is a deletion, and the TTL of the [`only_value`] or
     /// else of the row. Counters have no TTL.
     pub fn read(verb: &str, table: &TableDef, key: &[Bytes]) -> BoundStatement {
+        BoundStatement::read_member(verb, table, key, "")
+    }
+
+    /// Like [`BoundStatement::read`], but selects only the member of a document at a JSON pointer, unless that is empty.
+    pub fn read_member(verb: &str, table: &TableDef, key: &[Bytes], member: &str) -> BoundStatement {
         let mut read = BoundStatement::default();
         read.push(verb);
-        for column in table.primary_key().iter().chain(table.regulars()) {
-            read.push(format_args!(" {},", Quoted(&column.name)));
+        for (index, name) in column_names(table).enumerate() {
+            read.push(format_args!("{} {name}", if index == 0 { "" } else { "," }));
         }
-        read.push(format_args!(" CONTEXT({0}), DELETED({0})", row_column(table)));
+        read.member(member);
+        read.push(format_args!(", CONTEXT({0}), DELETED({0})", row_column(table)));
         if let Some(column) = only_value(table) {
             read.push(format_args!(", TTL({})", Quoted(&column.name)));
         } else if !table.has_counters() {
@@ -67,8 +75,8 @@ impl BoundStatement {
     /// Appends a write of a whole row, which has one value for each regular column.
     pub fn put(&mut self, table: &TableDef, key: &[Bytes], row: Vec<BoundValue>, clauses: &WriteClauses) {
         self.table("INSERT INTO", table);
-        for (index, column) in table.primary_key().iter().chain(table.regulars()).enumerate() {
-            self.push(format_args!("{}{}", if index == 0 { " (" } else { ", " }, Quoted(&column.name)));
+        for (index, name) in column_names(table).enumerate() {
+            self.push(format_args!("{}{name}", if index == 0 { " (" } else { ", " }));
         }
         for (index, value) in key.iter().cloned().map(BoundValue::Value).chain(row).enumerate() {
             self.push(if index == 0 { ") VALUES (?" } else { ", ?" });
@@ -85,6 +93,23 @@ impl BoundStatement {
         self.using(clauses);
         self.restrict(table, key);
         self.condition(table, clauses.condition.as_ref().or(Some(&Precondition::Present)));
+    }
+
+    /// Appends a change of the member of a document at a JSON pointer: with `=`, it is replaced, and with `+=` patched.
+    pub fn edit(
+        &mut self,
+        table: &TableDef,
+        key: &[Bytes],
+        (member, operator, json): (&str, &str, Bytes),
+        clauses: &WriteClauses,
+    ) {
+        self.table("UPDATE", table);
+        self.using(clauses);
+        self.push(format_args!(" SET {DOCUMENT_COLUMN}"));
+        self.member(member);
+        self.bind(format_args!(" {operator}"), json);
+        self.restrict(table, key);
+        self.condition(table, clauses.condition.as_ref());
     }
 
     /// Appends an increment of counters. `amounts` has an entry for each regular column, and not all are `None`.
@@ -179,6 +204,13 @@ impl BoundStatement {
         self.push(format_args!("{keywords} {}.{}", Quoted(&table.keyspace), Quoted(&table.name)));
     }
 
+    fn member(&mut self, pointer: &str) {
+        if !pointer.is_empty() {
+            self.bind("[", pointer.to_owned());
+            self.push("]");
+        }
+    }
+
     fn restrict(&mut self, table: &TableDef, key: &[Bytes]) {
         for (index, (column, value)) in table.primary_key().iter().zip(key).enumerate() {
             let keyword = if index == 0 { "WHERE" } else { "AND" };
@@ -201,6 +233,13 @@ impl BoundStatement {
             }
         }
     }
+}
+
+/// Returns the names of the key and regular columns. That of a document stands for its map.
+fn column_names(table: &TableDef) -> impl Iterator<Item = Quoted<'_>> {
+    let document = members_column(table).map(|_| DOCUMENT_COLUMN);
+    let regulars = table.regulars().iter().map(move |column| document.unwrap_or(&column.name));
+    table.primary_key().iter().map(|column| column.name.as_str()).chain(regulars).map(Quoted)
 }
 
 /// Returns a column that stands for the row in `CONTEXT`, `DELETED` and `ROW_TTL`.

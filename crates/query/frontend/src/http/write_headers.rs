@@ -3,6 +3,7 @@
 
 use super::problem::HttpProblem;
 use super::request::TableRequest;
+use dunlin_planner::value::document::members_column;
 use dunlin_types::schema::ColumnType;
 use hyper::StatusCode;
 use mediatype::names::{BYTERANGES, CHARSET, FORM_DATA, MULTIPART};
@@ -67,6 +68,10 @@ pub(super) fn check(request: &TableRequest) -> Result<(), HttpProblem> {
 fn misreading(request: &TableRequest, media_type: &MediaType<'_>) -> Option<&'static str> {
     if media_type.ty == MULTIPART && [FORM_DATA, BYTERANGES].contains(&media_type.subty) {
         return Some("send the value itself as the body, as `curl -T FILE` does");
+    }
+
+    if media_type.subty == "json-patch" && members_column(&request.table).is_some() {
+        return Some("send a merge patch (RFC 7396), such as {\"name\": 1, \"removed\": null}");
     }
 
     let charset = media_type.get_param(CHARSET)?.unquoted_str().to_ascii_lowercase();

@@ -101,7 +101,10 @@ fn definitions(schema: &Schema) -> (Vec<KeyspaceDef>, Vec<TableDef>) {
 #[test]
 fn schema_of_a_new_cluster_can_be_replayed_on_another() {
     let replayed = schema_of(&describe::schema(&schema_of("")).concat());
-    assert_eq!(Vec::from_iter(replayed.tables().map(|def| def.name.as_str())), ["blobs", "counts", "docs", "kv"]);
+    assert_eq!(
+        Vec::from_iter(replayed.tables().map(|def| def.name.as_str())),
+        ["blobs", "counts", "docs", "kv"]
+    );
 }
 
 #[test]

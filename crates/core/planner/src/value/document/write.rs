@@ -140,5 +140,5 @@ impl<'de> Visitor<'de> for Members {
 }
 
 fn malformed(error: serde_json::Error) -> PlanError {
-    invalid(format!("the document is not valid JSON: {error}"))
+    invalid(format!("the document is not valid JSON: {error}; names and strings need double quotes"))
 }

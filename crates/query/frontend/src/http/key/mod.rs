@@ -1,6 +1,8 @@
-//! Requests for one key: a `read`, which may ask for a `range` of the value; a `write`; and the increment of a `counter`.
+//! Requests for one key: a `read`, which may ask for a `range` of the value; a `write`, also to a part of a `document`; and
+//! the increment of a `counter`.
 
 mod counter;
+mod document;
 mod range;
 mod read;
 mod representation;

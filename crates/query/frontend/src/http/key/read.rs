@@ -22,13 +22,18 @@ pub(in crate::http) async fn read(
     request: &TableRequest,
 ) -> Result<HttpResponse, HttpProblem> {
     let options = ReadOptions::parse(request)?;
-    let result = executor.read(BoundStatement::read("SELECT", &request.table, &request.key)).await?;
+    let result = executor
+        .read(BoundStatement::read_member("SELECT", &request.table, &request.key, &request.member))
+        .await?;
 
     let table = Arc::clone(&request.table);
     let key = key_cells(&table, &request.key);
     let schema_time = request.schema_time;
     let encode = move |result: &ReadResult, body| {
-        let state = KeyState::of_read(&table, &key, result);
+        let mut state = KeyState::of_read(&table, &key, result);
+        if options.is_member {
+            state.narrow_to_member();
+        }
         let tag = entity_tag(&table, schema_time, state.context, options.wants_row);
         let mut response = options.respond(&state, &tag, body)?;
 
@@ -47,8 +52,12 @@ pub(in crate::http) async fn read(
 struct ReadOptions {
     /// Whether the body is the JSON of the row, rather than the value.
     wants_row: bool,
+    /// The form of the value.
+    media_type: &'static str,
     /// Whether the value is JSON, and the client does not accept that.
     rejects_value: bool,
+    /// Whether the value is a member of a document.
+    is_member: bool,
     /// Position of the value among the siblings.
     sibling: Option<usize>,
     range: Option<RangeRequest>,
@@ -65,7 +74,9 @@ impl ReadOptions {
         let (headers, media_type) = (&request.headers, value_type(&request.table));
         Ok(ReadOptions {
             wants_row: sibling.is_none() && accept::prefers(headers, JSON, &[media_type]),
+            media_type,
             rejects_value: media_type == JSON && !accept::allows(headers, JSON),
+            is_member: !request.member.is_empty(),
             sibling,
             range: RangeRequest::parse(headers),
             if_match: request.tags("If-Match")?,
@@ -86,7 +97,7 @@ impl ReadOptions {
             return if self.wants_row {
                 row(state, StatusCode::NOT_FOUND, body)
             } else {
-                Ok(not_found(MISSING))
+                Ok(not_found(if self.is_member { "the member does not exist" } else { MISSING }))
             };
         }
         if self.sibling.is_none() && (count > 1 || state.is_deleted) {
@@ -113,7 +124,7 @@ impl ReadOptions {
         match value {
             _ if self.wants_row => row(state, StatusCode::OK, body),
             [ReplyCell::Value(ColumnType::Blob, bytes)] => range::respond(bytes, BYTES, range, body),
-            [ReplyCell::Value(ty, bytes)] if ty.is_scalar() => {
+            [ReplyCell::Value(ty, bytes)] if self.media_type == TEXT => {
                 range::respond(value_text(ty, bytes).as_bytes(), TEXT, range, body)
             }
             _ => {

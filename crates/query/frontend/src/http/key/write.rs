@@ -1,7 +1,7 @@
 //! Writing, renewing and deleting one key.
 
-use super::counter;
 use super::representation::{CHANGED, MISSING, entity_tag, failed_condition, not_found};
+use super::{counter, document};
 use crate::http::decode;
 use crate::http::problem::HttpProblem;
 use crate::http::request::{EntityTags, TableRequest, statement_ids};
@@ -41,11 +41,13 @@ pub(in crate::http) async fn write(
     }
 
     let attempts = attempts(method, request)?;
+    let edit = document::edit(method, request)?;
     let row = match *method {
+        _ if edit.is_some() => Vec::new(),
         Method::PUT => decode::row(executor, request).await?,
         Method::PATCH if request.parameter("ttl").is_none() || !request.body.is_empty() => {
             return Err(HttpProblem::invalid(
-                "this table has no counters, so PATCH renews the TTL: it needs ?ttl=SECONDS, and takes no body",
+                "this table has no counters or documents, so PATCH renews the TTL: it needs ?ttl=SECONDS, and takes no body",
             ));
         }
         _ => Vec::new(),
@@ -55,6 +57,7 @@ pub(in crate::http) async fn write(
     for clauses in attempts {
         let mut statement = BoundStatement::default();
         match *method {
+            _ if let Some(edit) = &edit => statement.edit(table, key, edit.clone(), &clauses),
             Method::PUT => statement.put(table, key, row.clone(), &clauses),
             Method::DELETE => statement.delete(table, key, &clauses),
             _ => statement.renew(table, key, &clauses),

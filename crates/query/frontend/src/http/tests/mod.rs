@@ -5,6 +5,7 @@ mod access;
 mod bounds;
 mod bytes_only;
 mod counter;
+mod documents;
 mod events;
 mod expiry;
 mod headers;
