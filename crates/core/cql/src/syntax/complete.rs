@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn conditions_are_completed() {
         check("INSERT INTO kv (key) VALUES ('a') ", &["IF", "USING"]);
-        check("INSERT INTO kv (key) VALUES ('a') IF ", &["NOT"]);
+        check("INSERT INTO kv (key) VALUES ('a') IF ", &["EXISTS", "NOT", "key", "value"]);
         check("DELETE FROM kv WHERE key = 'a' IF ", &["EXISTS", "key", "value"]);
         check("DELETE FROM kv WHERE key = 'a' IF value ", &["CONTAINS", "IN"]);
     }
