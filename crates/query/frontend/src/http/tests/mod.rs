@@ -3,11 +3,15 @@
 
 mod access;
 mod bounds;
+mod bytes_only;
+mod counter;
 mod events;
+mod expiry;
 mod headers;
 mod health;
 mod key;
 mod large;
+mod lease;
 mod listing;
 mod many;
 mod numbers;
