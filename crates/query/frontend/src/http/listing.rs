@@ -25,6 +25,7 @@ pub(super) async fn list(
 ) -> Result<HttpResponse, HttpProblem> {
     let TableRequest { table, key, .. } = request;
     request.check_parameters(&LISTING_PARAMETERS)?;
+    request.check_accepts_json("a listing")?;
     executor.state.page_rows = Some(page_rows(request.parsed("limit")?)?);
 
     let keys_only = request.flag("keys_only")?;

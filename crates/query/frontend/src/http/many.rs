@@ -184,6 +184,7 @@ async fn read_keys(
     request: &TableRequest,
     keys: Vec<Vec<Bytes>>,
 ) -> Result<HttpResponse, HttpProblem> {
+    request.check_accepts_json("a list of rows")?;
     let pacer = Pacer::default();
     let mut body = BodyBuffer::new(&executor.session.entrance.services);
     body.push(r#"{"rows":["#)?;

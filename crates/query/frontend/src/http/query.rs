@@ -4,7 +4,7 @@ use super::client_statement::ClientStatement;
 use super::decode;
 use super::problem::HttpProblem;
 use super::request::{RequestOptions, page_rows};
-use super::response::{self, BodyBuffer, HttpResponse, JSON};
+use super::response::{self, BodyBuffer, FENCING_TOKEN, HttpResponse, JSON, add_header};
 use super::session::RequestExecutor;
 use bytes::Bytes;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
@@ -42,6 +42,7 @@ pub(super) async fn run(
 ) -> Result<HttpResponse, HttpProblem> {
     options.check_parameters(&["serial_consistency", "keyspace"])?;
     options.check_unconditional()?;
+    options.check_accepts_json("the result of a statement")?;
     if options.headers.contains_key(response::TTL) {
         return Err(HttpProblem::invalid("Dunlin-TTL is not supported: give the statement USING TTL"));
     }
@@ -65,6 +66,11 @@ pub(super) async fn run(
     loop {
         let page = match executor.execute(statement.clone()).await? {
             QueryResult::Rows(rows) => ResultPage::of(rows),
+            QueryResult::Conditional(ref result) if let Some(version) = &result.version => {
+                let mut response = without_rows(Some(version.context.clone()));
+                add_header(&mut response, FENCING_TOKEN, &version.fencing_token.0.to_string());
+                return Ok(response);
+            }
             QueryResult::Conditional(result) if result.written.is_none() => {
                 let rows = QueryRows::new(result.columns.into(), result.cells);
                 return ResultPage { is_applied: false, ..ResultPage::of(rows) }.respond(executor).await;

@@ -1,6 +1,8 @@
 //! The parts of a request: its parameters and headers, and the table and key in its path.
 
+use super::accept;
 use super::problem::HttpProblem;
+use super::response::JSON;
 use bytes::Bytes;
 use dunlin_cql::limits::{PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX};
 use dunlin_cql::text::cell_text::parse_cell;
@@ -124,6 +126,11 @@ impl RequestOptions {
             Some(name) => Err(HttpProblem::invalid(format!("{name} applies only to a request for one key"))),
             None => Ok(()),
         }
+    }
+
+    /// Fails with status 406 if `Accept` excludes JSON, which is the only form of `what`.
+    pub fn check_accepts_json(&self, what: &str) -> Result<(), HttpProblem> {
+        if accept::allows(&self.headers, JSON) { Ok(()) } else { Err(accept::not_acceptable(what)) }
     }
 
     pub fn parameter(&self, name: &str) -> Option<&str> {

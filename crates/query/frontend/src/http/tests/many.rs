@@ -179,3 +179,17 @@ fn list_that_writes_a_key_twice_is_refused() {
         assert_eq!(read.of_rows("key"), json!(["a", "a"]));
     });
 }
+
+#[test]
+fn client_that_asks_for_bytes_gets_no_json_with_a_status_of_success() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = TestHttpClient::connect(&node).await;
+        let bytes = [("Accept", "application/octet-stream")];
+        client.expect(204, "POST kv", &bytes, r#"{"put": [{"key": "a", "value": "x"}]}"#).await;
+        client.expect(406, "GET kv", &bytes, "").await;
+        client.expect(406, "POST kv", &bytes, r#"{"get": ["a"]}"#).await;
+        client.expect(406, "POST /v1/statement", &bytes, r#"{"statement": "TRUNCATE kv"}"#).await;
+        client.get(200, "kv/a").await;
+    });
+}

@@ -152,7 +152,12 @@ fn siblings_contexts_and_conditions_are_as_in_the_text_protocol() {
 
         let swap =
             json!({"statement": "UPDATE kv SET value = 'new' WHERE key = 'a' IF value = ?", "values": ["z"]});
-        let applied = client.post(200, swap.clone()).await;
+        let response = client.expect(200, POST, &[], swap.to_string()).await;
+        let applied = response.json();
+        let stored =
+            client.rows("SELECT CONTEXT(value) AS c, WRITETIME(value) AS t FROM kv", json!([])).await;
+        assert_eq!(applied["context"], stored[0]["c"]);
+        assert_eq!(response.header("Dunlin-Fencing-Token"), stored[0]["t"].to_string());
         assert_eq!([&applied["applied"], &applied["rows"]], [&json!(true), &json!([])]);
         let failed = client.post(200, swap).await;
         assert_eq!([&failed["applied"], &failed["rows"]], [&json!(false), &json!([{"value": "new"}])]);
