@@ -65,7 +65,7 @@ pub(super) async fn run(
 
     loop {
         let page = match executor.execute(statement.clone()).await? {
-            QueryResult::Rows(rows) => ResultPage::of(rows),
+            QueryResult::Rows(rows) => StatementPage::of(rows),
             QueryResult::Conditional(ref result) if let Some(version) = &result.version => {
                 let mut response = without_rows(Some(version.context.clone()));
                 add_header(&mut response, FENCING_TOKEN, &version.fencing_token.0.to_string());
@@ -73,11 +73,13 @@ pub(super) async fn run(
             }
             QueryResult::Conditional(result) if result.written.is_none() => {
                 let rows = QueryRows::new(result.columns.into(), result.cells);
-                return ResultPage { is_applied: false, ..ResultPage::of(rows) }.respond(executor).await;
+                return StatementPage { is_applied: false, ..StatementPage::of(rows) }
+                    .respond(executor)
+                    .await;
             }
             QueryResult::Version(version) => {
                 let cells = [Some(version)].into_iter().collect();
-                ResultPage::of(QueryRows::new([ResultColumn::text("version")].into(), cells))
+                StatementPage::of(QueryRows::new([ResultColumn::text("version")].into(), cells))
             }
             QueryResult::Written { context } => return Ok(without_rows(context)),
             QueryResult::Done | QueryResult::Batch { .. } | QueryResult::Conditional(_) => {
@@ -121,7 +123,7 @@ fn last_members(page: Option<String>, context: Option<String>, is_applied: bool)
 }
 
 /// The rows of a read, or those of a condition that failed.
-struct ResultPage {
+struct StatementPage {
     columns: Arc<[ResultColumn]>,
     /// The cells, as [`cell_values`] reads them.
     cells: Bytes,
@@ -131,10 +133,17 @@ struct ResultPage {
     is_applied: bool,
 }
 
-impl ResultPage {
-    fn of(QueryRows { columns, cells, page, context }: QueryRows) -> ResultPage {
+impl StatementPage {
+    fn of(QueryRows { columns, cells, page, context }: QueryRows) -> StatementPage {
         let row_count = cells.count() / columns.len();
-        ResultPage { columns, cells: cells.into_encoded().into(), row_count, page, context, is_applied: true }
+        StatementPage {
+            columns,
+            cells: cells.into_encoded().into(),
+            row_count,
+            page,
+            context,
+            is_applied: true,
+        }
     }
 
     async fn respond(self, executor: &RequestExecutor) -> Result<HttpResponse, HttpProblem> {
