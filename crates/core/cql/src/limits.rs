@@ -20,6 +20,9 @@ pub const STEP_UNITS_MAX: u64 = 2_000_000_000;
 pub const ARGUMENTS_MAX: usize = 256;
 /// Maximum number of bind markers in a statement: the native protocol counts values in 16 bits.
 pub const MARKERS_MAX: usize = 65_535;
+/// Maximum size in bytes by which markers that share a name may make the values larger than those that were sent. Each
+/// marker is bound to its own copy, so a small request could otherwise take gigabytes.
+pub const REPEATED_BYTES_MAX: usize = 16 << 20;
 /// Maximum total size of the values that functions or `SELECT JSON` compute for one row, in bytes.
 pub const COMPUTED_ROW_BYTES_MAX: usize = 64 << 20;
 /// Maximum total size of the values that a conditional write tests, computes and returns, in bytes.

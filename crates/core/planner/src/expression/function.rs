@@ -157,7 +157,7 @@ impl Overload {
             (Function::ToJson, [value]) => json::to_json(
                 &parameters[0],
                 value.as_ref().filter(|value| !is_meaningless(&parameters[0], value)),
-                json::NonFinite::Null,
+                json::JsonNumbers::Cassandra,
             )?
             .into(),
             (Function::Document, [map, pointer]) => {

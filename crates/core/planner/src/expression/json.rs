@@ -224,11 +224,11 @@ const ZERO_DURATION: &str = "0s";
 
 /// The form of the numbers that a reader of JSON cannot keep: NaN, the infinities, and those that a double would change.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum NonFinite {
+pub enum JsonNumbers {
     /// As in Cassandra: `null` for NaN and the infinities, and a number for all others.
-    Null,
+    Cassandra,
     /// A string such as `"NaN"`, `"9007199254740993"` or `"1.50"`, which is parsed back to the same value.
-    Text,
+    Lossless,
 }
 
 /// Receiver of the JSON of a value.
@@ -322,9 +322,9 @@ impl Iterator for JsonString {
 
 /// Formats a value as JSON. Fails if the result is too large: each level of map keys can double it, by escaping
 /// the escapes.
-pub fn to_json(ty: &ColumnType, value: Option<&Bytes>, non_finite: NonFinite) -> PlanResult<String> {
+pub fn to_json(ty: &ColumnType, value: Option<&Bytes>, numbers: JsonNumbers) -> PlanResult<String> {
     let mut out = String::new();
-    write_json(ty, value, non_finite, &mut out).map(|()| out)
+    write_json(ty, value, numbers, &mut out).map(|()| out)
 }
 
 /// Writes a value as JSON.
@@ -335,7 +335,7 @@ pub fn to_json(ty: &ColumnType, value: Option<&Bytes>, non_finite: NonFinite) ->
 pub fn write_json<O: JsonOutput>(
     ty: &ColumnType,
     value: Option<&Bytes>,
-    non_finite: NonFinite,
+    numbers: JsonNumbers,
     out: &mut O,
 ) -> Result<(), O::Error> {
     let Some(value) = value else { return out.put("null") };
@@ -343,7 +343,7 @@ pub fn write_json<O: JsonOutput>(
         let long = (value.len() > JsonString::PART_BYTES).then(|| JsonString::new(ty, value)).flatten();
         return match long {
             Some(string) => out.put_string(string),
-            None => out.put(&scalar_json(ty, value, non_finite)),
+            None => out.put(&scalar_json(ty, value, numbers)),
         };
     };
 
@@ -359,30 +359,32 @@ pub fn write_json<O: JsonOutput>(
         let is_string = matches!(element_type, ColumnType::Text | ColumnType::Blob) && element.is_some();
         if is_map && at % 2 == 0 && !is_string {
             // The keys of a JSON object must be strings.
-            let json = to_json(element_type, element.as_ref(), non_finite)?;
+            let json = to_json(element_type, element.as_ref(), numbers)?;
             out.put(&if json.starts_with('"') { json } else { string(&json) })?;
         } else {
-            write_json(element_type, element.as_ref(), non_finite, out)?;
+            write_json(element_type, element.as_ref(), numbers, out)?;
         }
     }
     out.put(if is_object { "}" } else { "]" })
 }
 
-fn scalar_json(ty: &ColumnType, value: &Bytes, non_finite: NonFinite) -> String {
+fn scalar_json(ty: &ColumnType, value: &Bytes, numbers: JsonNumbers) -> String {
     if is_meaningless(ty, value) {
         return string("");
     }
     let text = cassandra_text(ty, value);
     match ty {
-        ColumnType::Float | ColumnType::Double if text.ends_with(char::is_alphabetic) => match non_finite {
-            NonFinite::Null => "null".to_owned(),
-            NonFinite::Text => string(&text),
+        ColumnType::Float | ColumnType::Double if text.ends_with(char::is_alphabetic) => match numbers {
+            JsonNumbers::Cassandra => "null".to_owned(),
+            JsonNumbers::Lossless => string(&text),
         },
         ColumnType::Bigint | ColumnType::Counter | ColumnType::Varint | ColumnType::Decimal
-            if non_finite == NonFinite::Text && !survives_as_double(&text) =>
+            if numbers == JsonNumbers::Lossless && !survives_as_double(&text) =>
         {
             string(&text)
         }
+        // JavaScript writes this as 0.
+        ColumnType::Float | ColumnType::Double if numbers == JsonNumbers::Lossless && text == "-0.0" => string(&text),
         ColumnType::Timestamp => string(&text.replace('T', " ")),
         ColumnType::Duration if text == ZERO_DURATION => string(""),
         _ if is_number(ty) || *ty == ColumnType::Boolean => text,

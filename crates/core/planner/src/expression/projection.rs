@@ -4,7 +4,7 @@ use crate::error::{PlanError, PlanResult};
 use crate::expression::cost;
 use crate::expression::function::aggregate::Accumulator;
 use crate::expression::inputs::{RowInput, column_value};
-use crate::expression::json::{NonFinite, object_key, to_json};
+use crate::expression::json::{JsonNumbers, object_key, to_json};
 use crate::expression::tree::{AggregateCall, Evaluation, ExpressionNode, check_computed_size};
 use crate::expression::typer::address;
 use crate::expression::{Environment, FunctionSources, Typer};
@@ -325,7 +325,7 @@ impl Projection {
             let value = item.evaluate(evaluation)?;
             let bytes = spec.name.len() + value.as_ref().map_or(0, |value| value.len());
             meter.charge(cost::CALL + cost::JSON_PER_BYTE * bytes as u64)?;
-            let value = to_json(&spec.ty, value.as_ref(), NonFinite::Null)?;
+            let value = to_json(&spec.ty, value.as_ref(), JsonNumbers::Cassandra)?;
             object.extend([if at == 0 { "" } else { ", " }, &object_key(&spec.name), ": ", &value]);
             check_computed_size(object.len())?;
         }

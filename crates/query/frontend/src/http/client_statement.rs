@@ -3,6 +3,7 @@
 use super::plan::HttpStatement;
 use super::request::statement_ids;
 use bytes::Bytes;
+use dunlin_cql::limits::REPEATED_BYTES_MAX;
 use dunlin_cql::syntax::statement::{SessionStatement, Since};
 use dunlin_cql::text::reply::SharedText;
 use dunlin_planner::expression::JsonValues;
@@ -15,9 +16,6 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use uuid::Uuid;
-
-/// Maximum size in bytes by which markers that share a name may make the values larger than those that were sent.
-const REPEATED_BYTES_MAX: usize = 16 << 20;
 
 /// The statement of a `POST /v1/statement`.
 #[derive(Clone)]

@@ -9,7 +9,7 @@ use super::statement::{BoundStatement, only_value};
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
 use dunlin_cql::syntax::name::Quoted;
-use dunlin_planner::expression::{NonFinite, write_json};
+use dunlin_planner::expression::{JsonNumbers, write_json};
 use dunlin_query::QueryError;
 use dunlin_types::display::listed;
 use dunlin_types::schema::{ColumnKind, SortOrder};
@@ -61,10 +61,8 @@ fn select_keys(table: &TableDef, key: &[Bytes]) -> BoundStatement {
     if let Some(column) = only_value(table) {
         select.push(format_args!(", WRITETIME({})", Quoted(&column.name)));
     }
-    select.push(format_args!(" FROM {}.{}", Quoted(&table.keyspace), Quoted(&table.name)));
-    for (column, value) in columns.iter().zip(key) {
-        compare(&mut select, &column.name, "=", value.clone());
-    }
+    select.table(" FROM", table);
+    select.restrict(table, key);
     select
 }
 
@@ -142,7 +140,7 @@ fn encode_page(
 fn write_key(out: &mut BodyBuffer, key: &[ReplyCell]) -> Result<(), QueryError> {
     out.push(r#"{"key":"#)?;
     match key {
-        [ReplyCell::Value(ty, only)] => write_json(ty, Some(only), NonFinite::Text, out)?,
+        [ReplyCell::Value(ty, only)] => write_json(ty, Some(only), JsonNumbers::Lossless, out)?,
         several => write_array(out, several)?,
     }
     out.push("}")

@@ -3,7 +3,7 @@
 use super::response::BodyBuffer;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
-use dunlin_planner::expression::{NonFinite, write_json};
+use dunlin_planner::expression::{JsonNumbers, write_json};
 use dunlin_planner::value::document::members_column;
 use dunlin_query::{QueryError, QueryRows};
 use dunlin_types::TableDef;
@@ -159,7 +159,7 @@ fn write_column(out: &mut BodyBuffer, column: &ColumnDef, cell: &ReplyCell) -> R
 fn write_cell(out: &mut BodyBuffer, cell: &ReplyCell) -> Result<(), QueryError> {
     match cell {
         // A client would write a null back, and so lose the value.
-        ReplyCell::Value(ty, value) => write_json(ty, Some(value), NonFinite::Text, out),
+        ReplyCell::Value(ty, value) => write_json(ty, Some(value), JsonNumbers::Lossless, out),
         _ => out.push(json!(cell.to_text().as_deref()).to_string()),
     }
 }

@@ -200,7 +200,7 @@ impl BoundStatement {
         self.text.len() + self.values.iter().map(size).sum::<usize>()
     }
 
-    fn table(&mut self, keywords: &str, table: &TableDef) {
+    pub fn table(&mut self, keywords: &str, table: &TableDef) {
         self.push(format_args!("{keywords} {}.{}", Quoted(&table.keyspace), Quoted(&table.name)));
     }
 
@@ -211,7 +211,7 @@ impl BoundStatement {
         }
     }
 
-    fn restrict(&mut self, table: &TableDef, key: &[Bytes]) {
+    pub fn restrict(&mut self, table: &TableDef, key: &[Bytes]) {
         for (index, (column, value)) in table.primary_key().iter().zip(key).enumerate() {
             let keyword = if index == 0 { "WHERE" } else { "AND" };
             self.bind(format_args!(" {keyword} {} =", Quoted(&column.name)), value.clone());

@@ -19,10 +19,6 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of bytes that markers with the same name add to the values of a request. Binding may copy a
-/// value for each marker, so a small request could otherwise take gigabytes.
-const REPEATED_BYTES_MAX: usize = 16 << 20;
-
 /// A statement with its bound values.
 pub(super) struct JobStatement {
     pub text: StatementSource,

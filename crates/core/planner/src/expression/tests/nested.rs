@@ -3,7 +3,7 @@
 use super::{Environment, Type, Typer, check, evaluate, term};
 use crate::error::PlanResult;
 use crate::expression::inputs::RowSource;
-use crate::expression::json::{NonFinite, to_json};
+use crate::expression::json::{JsonNumbers, to_json};
 use crate::expression::projection::Projection;
 use crate::expression::tree::ExpressionNode;
 use crate::meter::Meter;
@@ -102,7 +102,7 @@ fn literals_and_json_give_canonical_values() {
     let ty = Type::map(point(), Type::set(Type::Int));
     let parsed = value(&ty, r#"from_json('{"{\"X\": 1}": [2, "1", 2]}')"#);
     assert_eq!(
-        to_json(&ty, Some(&parsed), NonFinite::Null).unwrap(),
+        to_json(&ty, Some(&parsed), JsonNumbers::Cassandra).unwrap(),
         r#"{"{\"x\": 1, \"\\\"Y\\\"\": null}": [1, 2]}"#
     );
 }
