@@ -392,7 +392,8 @@ mod tests {
             let decoder = RowDecoder { table, now: Micros(9), needs_context: true, reduces: false };
             let row = decoder.decode(&bytes, &bytes).unwrap();
             let [cells] = &row.versions[..] else { panic!("a counter has one version") };
-            let value = cell_value(&table.regulars()[0], cells.get(1).unwrap(), Micros(9)).unwrap();
+            let column = ColumnDef { is_multi_cell: true, ..table.regulars()[0].clone() };
+            let value = cell_value(&column, cells.get(1).unwrap(), Micros(9)).unwrap();
             (counter::decode_number(&value).unwrap(), row.state.digest)
         };
 
