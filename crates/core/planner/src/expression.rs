@@ -20,7 +20,7 @@ mod typer;
 mod types;
 
 pub use inputs::{Environment, FunctionSources};
-pub use json::{JsonOutput, JsonString, JsonValues, JsonNumbers, to_json, write_json};
+pub use json::{JsonNumbers, JsonOutput, JsonString, JsonValues, to_json, write_json};
 pub(crate) use json::{json_row, parsing_bytes};
 pub use tree::Expression;
 pub(crate) use typer::TypedMarker;

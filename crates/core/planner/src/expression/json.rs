@@ -384,7 +384,9 @@ fn scalar_json(ty: &ColumnType, value: &Bytes, numbers: JsonNumbers) -> String {
             string(&text)
         }
         // JavaScript writes this as 0.
-        ColumnType::Float | ColumnType::Double if numbers == JsonNumbers::Lossless && text == "-0.0" => string(&text),
+        ColumnType::Float | ColumnType::Double if numbers == JsonNumbers::Lossless && text == "-0.0" => {
+            string(&text)
+        }
         ColumnType::Timestamp => string(&text.replace('T', " ")),
         ColumnType::Duration if text == ZERO_DURATION => string(""),
         _ if is_number(ty) || *ty == ColumnType::Boolean => text,

@@ -136,6 +136,9 @@ fn decode_lists(
         return keys.into_iter().map(|key| decoder.key(key)).collect::<Result<_, _>>().map(KeysRequest::Read);
     }
 
+    if decoder.table.has_counters() && !put.is_empty() {
+        return Err(HttpProblem::invalid("a counter cannot be set: add to each with a PATCH of its key"));
+    }
     let mut batch = BoundStatement::default();
     batch.push(if decoder.table.has_counters() { "BEGIN COUNTER BATCH" } else { "BEGIN BATCH" });
     let mut ids = statement_ids(id);

@@ -9,7 +9,7 @@ use super::session::RequestExecutor;
 use bytes::Bytes;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
 use dunlin_planner::ResultColumn;
-use dunlin_planner::expression::{JsonValues, JsonNumbers, write_json};
+use dunlin_planner::expression::{JsonNumbers, JsonValues, write_json};
 use dunlin_query::{LONG_BYTES, QueryResult, QueryRows};
 use dunlin_types::binding::cell_values;
 use dunlin_types::runtime::boxed;

@@ -4,6 +4,7 @@ use super::payload::apply_payload;
 use super::plan::{self, NativePlan};
 use super::prepared::{CachedStatement, CompiledStatement};
 use super::reply::invalid;
+use dunlin_cql::limits::REPEATED_BYTES_MAX;
 use dunlin_native::NativeRequest;
 use dunlin_native::column::RowsMetadata;
 use dunlin_native::request::{Parameters, QueryOrId};

@@ -231,13 +231,21 @@ impl RowDecoder<'_> {
         if let Some(members) = members_column(self.table) {
             siblings = alternatives(siblings, members.id, self.now);
         }
+        let mut ends = SmallVec::<[Micros; 4]>::new();
         siblings.retain(|sibling| {
             let Some(cells) = self.cells_of_row(sibling).filter(|cells| self.needs_context || matches(cells))
             else {
                 return false;
             };
-            if !row.versions.iter().any(|other| other.has_same_values(&cells, self.table, self.now)) {
-                row.versions.push(cells);
+            // Equal siblings are shown once, with the TTL of the one that lives longest.
+            let end = sibling.end_of_life();
+            match row.versions.iter().position(|other| other.has_same_values(&cells, self.table, self.now)) {
+                None => {
+                    row.versions.push(cells);
+                    ends.push(end);
+                }
+                Some(at) if end > ends[at] => (row.versions[at], ends[at]) = (cells, end),
+                Some(_) => {}
             }
             true
         });

@@ -12,15 +12,19 @@ use dunlin_types::schema::{ColumnId, ColumnType};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-/// Returns the distinct documents in the sibling `rows` of a key, whose map is `column`.
+/// Returns the distinct documents in the sibling `rows` of a key, whose map is `column`. Of equal ones, that
+/// which lives longest is kept.
 ///
 /// Concurrent writes can leave both a leaf and members below it in one row. That row is two documents.
 pub fn alternatives(rows: Vec<Row>, column: ColumnId, now: Micros) -> Vec<Row> {
     let mut distinct: Vec<Row> = Vec::new();
-    let mut add = |row: Row| {
-        if !distinct.iter().any(|other| content(other, column, now).eq(content(&row, column, now))) {
-            distinct.push(row);
-        }
+    let mut add = |row: Row| match distinct
+        .iter_mut()
+        .find(|other| content(other, column, now).eq(content(&row, column, now)))
+    {
+        None => distinct.push(row),
+        Some(other) if row.end_of_life() > other.end_of_life() => *other = row,
+        Some(_) => {}
     };
 
     for mut row in rows {

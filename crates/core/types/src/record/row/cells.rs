@@ -239,6 +239,12 @@ impl Row {
         self.cells.iter().any(|cell| cell.value.visible(now).is_some())
     }
 
+    /// Returns when the last value expires; the greatest time if one never does.
+    pub fn end_of_life(&self) -> Micros {
+        let values = self.cells.iter().filter(|cell| cell.value.data.is_some());
+        values.map(|cell| cell.value.expires.unwrap_or(Micros(u64::MAX))).max().unwrap_or_default()
+    }
+
     /// Returns mutable references to the cell values; their column numbers cannot be changed.
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut RecordValue> {
         self.cells.iter_mut().map(|cell| &mut cell.value)

@@ -108,6 +108,21 @@ fn a_member_outlives_the_object_around_it() {
 }
 
 #[test]
+fn equal_siblings_show_the_longest_ttl() {
+    run(async {
+        let mut shell = Shell::open(&TestNode::start().await).await;
+        for (table, column) in [("docs", "document"), ("kv", "value")] {
+            for ttl in [10, 500, 20] {
+                shell
+                    .write(&format!("UPDATE {table} USING CONTEXT '' AND TTL {ttl} SET {column} = '{{}}' @"))
+                    .await;
+            }
+            assert_eq!(shell.execute(&format!("SELECT TTL({column}) FROM {table} @")).await, "500");
+        }
+    });
+}
+
+#[test]
 fn invalid_changes_say_what_to_do() {
     let deep = format!("UPDATE docs SET document['/a'] = '{}1{}' @", r#"{"a":"#.repeat(16), "}".repeat(16));
     run(async {
