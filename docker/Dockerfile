@@ -6,6 +6,7 @@ WORKDIR /src
 COPY . .
 RUN cargo xtask package static \
  && mkdir -p /out/usr/bin /out/var/lib/dunlin /out/etc/dunlin /out/tmp /out/var/tmp \
+ && chmod 775 /out/var/lib/dunlin /out/tmp /out/var/tmp \
  && strip -o /out/usr/bin/dunlin target/*/release/dunlin \
  && ln -s dunlin /out/usr/bin/nodetool \
  && install -D -m 644 -t /out/usr/share/doc/dunlin LICENSE target/*/release/THIRD-PARTY-LICENSES.txt \
@@ -15,7 +16,8 @@ RUN cargo xtask package static \
 FROM scratch
 COPY --from=build --chown=65532:65532 /out/ /
 USER 65532:65532
-ENV PATH=/usr/bin
+# A published port does not reach the container's loopback, so `local` opens its client ports. `server` ignores this.
+ENV PATH=/usr/bin DUNLIN_LOCAL_DIR=/var/lib/dunlin DUNLIN_LOCAL_OPEN=true
 VOLUME /var/lib/dunlin
 EXPOSE 9040/tcp 9041/tcp 9042/tcp 7000/udp 11000-11030/udp 7199/tcp 9180/tcp
 HEALTHCHECK --interval=2s --timeout=3s --start-period=10s CMD ["/usr/bin/nodetool", "ready"]

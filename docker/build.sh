@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
-# Builds the image dunlin:local on an empty base, with Docker, or with buildah where no Docker engine runs.
+# Builds the image dunlin:local on an empty base, with Docker, or with Podman where no Docker engine runs.
 # DUNLIN_BIN_DIR names a directory with built binaries; without it, static ones are built.
 set -euo pipefail
+umask 022
 cd "$(dirname "$0")/.."
 bin=${DUNLIN_BIN_DIR:-$(cargo xtask package static)}
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
-mkdir -p "$context/rootfs/usr/bin" "$context/rootfs/var/lib/dunlin" "$context/rootfs/etc/dunlin" "$context/rootfs/tmp" \
-  "$context/rootfs/var/tmp"
+mkdir -p "$context"/rootfs/{usr/bin,etc/dunlin}
+# The group may write, because compose.yaml runs the nodes as the owner of their keys.
+install -d -m 775 "$context"/rootfs/{var/lib/dunlin,tmp,var/tmp}
 strip -o "$context/rootfs/usr/bin/dunlin" "$bin/dunlin"
 ln -s dunlin "$context/rootfs/usr/bin/nodetool"
 # CA certificates, for backups to object storage.
@@ -22,12 +24,8 @@ else
 fi
 # A dynamically linked build, such as the tests', needs its libraries.
 for library in $(ldd "$bin/dunlin" 2> /dev/null | grep -o '/[^ ]*'); do install -D "$library" "$context/rootfs$library"; done
-if docker info > /dev/null 2>&1; then
-  DOCKER_BUILDKIT=0 docker build --quiet -t dunlin:local -f docker/Dockerfile.scratch "$context"
-elif command -v buildah > /dev/null; then
-  # The OCI format has no HEALTHCHECK.
-  buildah build --quiet --format docker -t dunlin:local -f docker/Dockerfile.scratch "$context"
-else
-  echo "building the image needs a running Docker engine, or buildah" >&2
-  exit 1
-fi
+engine=podman
+if docker info > /dev/null 2>&1; then engine=docker; fi
+command -v "$engine" > /dev/null || { echo "building the image needs a running Docker engine, or Podman" >&2; exit 1; }
+# Podman's default format has no HEALTHCHECK.
+DOCKER_BUILDKIT=0 BUILDAH_FORMAT=docker "$engine" build --quiet -t dunlin:local -f docker/Dockerfile.scratch "$context"

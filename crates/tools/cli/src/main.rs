@@ -105,6 +105,9 @@ fn advice(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
                        `dunlin put --help` without other arguments";
         return Some(message.to_owned());
     }
+    if error.kind() == ErrorKind::MissingRequiredArgument && arguments[1] == "server" {
+        return Some(server::without_configuration());
+    }
     // A key or value may start with a hyphen, so the error may be about that, or the argument after it.
     let mut options = arguments.iter().filter_map(|one| one.to_str()).take_while(|one| *one != "--");
     let has_port = options.any(|one| one == "--port" || one.starts_with("--port="));

@@ -1,5 +1,6 @@
 //! `dunlin server` and `dunlin check-config`: run a node, or validate its configuration.
 
+use crate::local::OPEN_VARIABLE;
 use clap::Args;
 use dunlin_cluster::JoinMode;
 use dunlin_server::process::{ConfigReport, InputMode};
@@ -25,9 +26,23 @@ pub fn run(args: &ConfigArgs) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             errln!("dunlin server: {}", explain(&error));
+            if matches!(args.config.try_exists(), Ok(false)) {
+                errln!("{}", without_configuration());
+            }
             ExitCode::FAILURE
         }
     }
+}
+
+/// Returns the advice for someone who starts a server without a configuration file.
+pub fn without_configuration() -> String {
+    let command = match std::env::var_os(OPEN_VARIABLE) {
+        Some(_) => "docker run -p 127.0.0.1:9040:9040 IMAGE local",
+        None => "dunlin local",
+    };
+    format!(
+        "a server needs a configuration file (--config FILE). To start a cluster that needs no files, run:\n  {command}"
+    )
 }
 
 /// Validates a configuration file and, unless `--text-only` is given, the resources it refers to. Returns a

@@ -10,6 +10,8 @@ use std::path::PathBuf;
 pub const NODES_MAX: u16 = 99;
 /// Environment variable with the default of `--dir`.
 pub const DIR_VARIABLE: &str = "DUNLIN_LOCAL_DIR";
+/// Environment variable with the default of `--open`. The container image sets it.
+pub const OPEN_VARIABLE: &str = "DUNLIN_LOCAL_OPEN";
 
 #[derive(Args, Debug)]
 #[command(
@@ -46,6 +48,11 @@ pub struct LaunchArgs {
     /// second cluster that drivers can connect to
     #[arg(long, value_name = "IP", conflicts_with = "base_port")]
     pub first_ip: Option<Ipv4Addr>,
+    /// Open the client ports on all network interfaces, without TLS or logins. The first node has the standard ports,
+    /// and each next one ports that are 10 higher. The container image makes this the default, with
+    /// DUNLIN_LOCAL_OPEN=true, except with --first-ip or --temporary
+    #[arg(long, conflicts_with = "first_ip")]
+    pub open: bool,
     /// Run a cluster for a test: in a small temporary directory that is deleted on exit, until the parent process
     /// exits, and by default on free ports
     #[arg(long, conflicts_with = "dir")]

@@ -93,6 +93,12 @@ async fn supervise(
     let waited = convergence::wait(format, check).await;
     waited.map_err(|error| anyhow!("{}; logs are under {}", explain(&error), dir.display()))?;
 
+    if args.open {
+        errln!(
+            "warning: the client ports are open on all network interfaces: anyone who can reach them can read and \
+             change all data"
+        );
+    }
     let port = ControlPort::open(dir).await.context("cannot open the port for commands")?;
     let announcement = match format {
         Format::Text => introduction(&supervisor.listing(), args.temporary, since.elapsed()),

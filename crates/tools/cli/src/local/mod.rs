@@ -14,7 +14,7 @@ mod ports;
 mod process;
 mod supervisor;
 
-pub use args::{DIR_VARIABLE, LocalArgs};
+pub use args::{DIR_VARIABLE, LocalArgs, OPEN_VARIABLE};
 pub use listing::ClusterListing;
 pub use process::dunlin_command;
 
@@ -22,7 +22,7 @@ use anyhow::{bail, ensure};
 use args::{LaunchArgs, LocalCommand};
 use control::LauncherRequest;
 use convergence::Convergence;
-use dunlin_terminal::{Format, or_variable, outln};
+use dunlin_terminal::{Format, or_variable, outln, variable};
 use listing::LocalNodeState;
 use std::path::Path;
 use std::process::ExitCode;
@@ -33,9 +33,14 @@ use std::process::ExitCode;
 ///
 /// Fails if the cluster fails, or the command is rejected or does not take effect in time.
 pub async fn run(args: LocalArgs) -> anyhow::Result<ExitCode> {
-    let LocalArgs { command, launch, dir, format } = args;
+    let LocalArgs { command, mut launch, dir, format } = args;
     let dir = or_variable(dir, DIR_VARIABLE)?.unwrap_or_else(|| "dunlin-data".into());
-    let Some(command) = command else { return launcher::run(&launch, &dir, format).await };
+    let Some(command) = command else {
+        if !launch.open && launch.first_ip.is_none() && !launch.temporary {
+            launch.open = variable(OPEN_VARIABLE)?.unwrap_or(false);
+        }
+        return launcher::run(&launch, &dir, format).await;
+    };
     ensure!(
         launch == LaunchArgs::default(),
         "only --dir and --format can precede a command for a running cluster"
