@@ -1,7 +1,6 @@
 # Adds Prometheus, with Dunlin's alerts, at http://127.0.0.1:9090:
 #   docker-compose -f docker/compose.yaml -f docker/compose.prometheus.yaml up -d
 # The metrics ports listen on the containers' network. The admin ports stay on loopback.
-version: "3.8"
 services:
   n1:
     environment: { DUNLIN_METRICS__ADDRESS: "0.0.0.0:9180" }
