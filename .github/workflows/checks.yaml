@@ -17,9 +17,10 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     # Debian with the current stable Rust. Some tests create namespaces and mounts, which needs privileges.
+    # Podman needs the host's control groups.
     container:
       image: rust:bookworm
-      options: --privileged --init
+      options: --privileged --init --cgroupns=host
     steps:
       - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$PWD"

@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [advisories, "workflows,package,workspaces,macos", "clients,openapi,sqlite", "book,demo", "upgrade,chaos", old-format, chaos-large, size, helm, hostile, cost, differential, slow-tests, "determinism,planted", simulation, simulation-shipped, "simulation-paxos,simulation-watch", simulation-indexes, simulation-availability, simulation-topology]
+        steps: [advisories, "workflows,package,workspaces,macos", "clients,openapi,sqlite", "book,demo", "upgrade,chaos", old-format, chaos-large, "containers,chaos-containers", size, helm, hostile, cost, differential, slow-tests, "determinism,planted", simulation, simulation-shipped, "simulation-paxos,simulation-watch", simulation-indexes, simulation-availability, simulation-topology]
     # Debian with the current stable Rust. Fault injection creates namespaces and mounts, which needs privileges.
     # The memory limits of the size step need the host's control groups.
     container:
@@ -65,7 +65,7 @@ jobs:
           name: fuzz-artifacts
           path: tests/fuzz/artifacts
 
-  # The other jobs run in containers, where there is no Docker engine.
+  # The steps above use Podman. This job tests the image with Docker, and with static binaries.
   image:
     runs-on: ubuntu-latest
     timeout-minutes: 60
@@ -76,8 +76,7 @@ jobs:
         run: |
           binaries=$(cargo xtask package static)
           echo "DUNLIN_BIN_DIR=$binaries" >> "$GITHUB_ENV"
-      # As root, so that the containers' user can be given the private keys.
-      - run: sudo --preserve-env=DUNLIN_BIN_DIR docker/test.sh
+      - run: docker/test.sh
 
   kubernetes:
     runs-on: ubuntu-latest

@@ -29,7 +29,7 @@ jobs:
       - name: Check that the tag matches the version
         run: test "v$("$DUNLIN_BIN_DIR/dunlin" --version | cut -d ' ' -f 2)" = "$GITHUB_REF_NAME"
       - name: Test the image
-        run: sudo --preserve-env=DUNLIN_BIN_DIR docker/test.sh
+        run: docker/test.sh
       - name: Save the image
         run: |
           image=dunlin:${GITHUB_REF_NAME#v}

@@ -34,6 +34,10 @@ class Container(Node):
         )
         self.process = subprocess.Popen(["docker", "start", "--attach", f"{NETWORK}-{self}"])
 
+    def nodetool(self, *arguments):
+        # The admin port accepts changes only from the node's own machine.
+        return run("docker", "exec", f"{NETWORK}-{self}", "nodetool", "--host", self.ip, *arguments)
+
     def kill(self):
         run("docker", "rm", "--force", "--volumes", f"{NETWORK}-{self}")
         super().kill()

@@ -42,7 +42,9 @@ def main():
         metavar="N",
         help=f"put N nodes into a second data centre, behind a slow, lossy link; adds {', '.join(far.FAULTS)}",
     )
-    parser.add_argument("--docker", action="store_true", help="disconnect containers instead")
+    parser.add_argument(
+        "--docker", action="store_true", help="disconnect containers instead; see docker/with-engine.sh"
+    )
     add_workers_option(parser)
     args = parser.parse_args()
     sloppy = SloppyLoad(args.seed)

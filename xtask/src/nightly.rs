@@ -59,6 +59,8 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("helm", &helm),
         ("chaos", &chaos),
         ("chaos-large", &|| chaos_script("run --nodes 30 --far 15")),
+        ("containers", &containers),
+        ("chaos-containers", &chaos_containers),
         ("size", &size),
         ("hostile", &|| bench::command("hostile").run()),
         ("cost", &|| bench::command("cost --check").run()),
@@ -233,6 +235,17 @@ fn chaos() -> Result<()> {
     chaos_script("run --nodes 5 --far 2 --clients 4")?;
     // A shared runner is too slow for the default limit, so this checks only that no statement fails.
     chaos_script("failover --clients 24 --limit 60")
+}
+
+/// Tests the image alone and under Compose, with Docker or Podman.
+fn containers() -> Result<()> {
+    require(&[("curl", "Debian package curl")])?;
+    script("bash", "docker/test.sh")?.run()
+}
+
+fn chaos_containers() -> Result<()> {
+    require(&[("python3", "Debian package python3")])?;
+    script("bash", "docker/with-engine.sh python3 -m tests.chaos.run --docker --nodes 3 --clients 4")?.run()
 }
 
 /// Runs the size benchmark at its smallest.

@@ -1,49 +1,36 @@
-//! Tests of the container image, which is built `FROM scratch`. With a Docker engine, three containers form a
-//! cluster. Without one, that test is skipped with a notice, and buildah builds and runs the image instead.
+//! Tests of the container image, with Docker or Podman. `cargo xtask nightly --only containers` has the slower ones.
 
 use dunlin_tests::binaries::packaged;
 use dunlin_tests::tools::tool_available;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-fn has(command: &str, args: &[&str]) -> bool {
-    Command::new(command)
-        .args(args)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status()
-        .is_ok_and(|s| s.success())
+/// The condition for `docker/with-engine.sh`.
+const HAS_ENGINE: &str = "docker info || { test $(id -u) = 0 && podman --version && unshare --net true; }";
+
+/// Creates a command whose arguments are run in the repository root, with a container engine.
+fn with_engine() -> Command {
+    let mut command = Command::new("bash");
+    command.arg("docker/with-engine.sh").current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+    command
+}
+
+fn run(command: &mut Command) {
+    let output = command.output().expect("bash runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
 }
 
 #[test]
-fn three_containers_form_a_cluster_and_serve_requests() {
-    if !has("docker", &["info"])
-        || !(has("docker", &["compose", "version"]) || has("docker-compose", &["version"]))
-    {
-        println!("skipped: `docker info` fails, or Compose is missing");
-        return;
-    }
-    run_script("docker/test.sh");
-}
-
-#[test]
-fn image_built_with_buildah_runs_a_node() {
-    if has("docker", &["info"]) {
-        println!("skipped: the image is built and tested with Docker");
-    } else if tool_available("test $(id -u) = 0 && buildah info") {
-        run_script("docker/test-buildah.sh");
+fn image_runs_a_local_cluster_that_keeps_its_data() {
+    if tool_available(HAS_ENGINE) && tool_available("curl --version") {
+        run(with_engine().args(["docker/test.sh", "local"]).env("DUNLIN_BIN_DIR", packaged()));
     }
 }
 
 #[test]
 fn build_context_has_the_sources_and_no_secrets() {
-    let builder = if has("docker", &["info"]) && has("docker", &["buildx", "version"]) {
-        "docker"
-    } else if !has("docker", &["info"]) && tool_available("test $(id -u) = 0 && buildah info") {
-        "buildah"
-    } else {
-        return println!("skipped: neither Docker with buildx nor buildah is available");
-    };
+    if !tool_available(HAS_ENGINE) {
+        return;
+    }
     let sources = [
         ".cargo/config.toml",
         "Cargo.lock",
@@ -72,23 +59,14 @@ fn build_context_has_the_sources_and_no_secrets() {
         std::fs::write(path, "").expect("a file");
     }
     std::fs::write(context.join(".dockerignore"), include_str!("../../../.dockerignore")).expect("a file");
-    std::fs::write(context.join("Dockerfile"), "FROM scratch\nCOPY . /\n").expect("a file");
-    let mut build = Command::new(builder);
-    build.args(["build", "--tag", "dunlin-context", "--output"]);
-    let output =
-        build.arg(format!("type=local,dest={}", copy.display())).arg(&context).output().expect("it runs");
-    // Only buildah also stores an image.
-    has(builder, &["rmi", "dunlin-context"]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    std::fs::write(context.join("Dockerfile"), "FROM scratch\nCOPY . /context\n").expect("a file");
+    let script = r#"set -e
+        image=$(docker build --quiet "$0")
+        container=$(docker create "$image" none)
+        docker cp "$container:/context" "$1"
+        docker rm "$container"
+        docker rmi "$image""#;
+    run(with_engine().args(["sh", "-c", script]).arg(&context).arg(&copy));
     let copied: Vec<_> = sources.into_iter().chain(others).filter(|file| copy.join(file).exists()).collect();
     assert_eq!(copied, sources);
-}
-
-fn run_script(script: &str) {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
-    let mut test = Command::new("bash");
-    test.arg(root.join(script)).env("DUNLIN_BIN_DIR", packaged());
-    let output = test.output().expect("bash runs");
-    println!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{script} failed");
 }
