@@ -22,6 +22,7 @@ mod nodetool;
 mod other_cluster;
 mod packages;
 mod page;
+mod proxies;
 mod pytest_fixture;
 mod restart;
 mod secrets;

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 const FILES: &[(&str, &str)] = &[
     ("conf/dunlin.service", "lib/systemd/system/dunlin.service"),
     ("conf/prometheus", "usr/share/dunlin/prometheus"),
+    ("conf/proxies", "usr/share/dunlin/proxies"),
     ("conf/grafana", "usr/share/dunlin/grafana"),
     ("README.md", "usr/share/doc/dunlin/README.md"),
     ("CHANGELOG.md", "usr/share/doc/dunlin/CHANGELOG.md"),
