@@ -7,8 +7,8 @@ x-node: &node
   restart: "no"
   # The owner of the keys, in the group that may write to the volume.
   user: "${DUNLIN_USER:-65532}:65532"
-  # node.memory follows this limit.
-  mem_limit: ${DUNLIN_MEMORY:-1g}
+  # node.memory follows this limit. With less, the largest values do not fit in a request.
+  mem_limit: ${DUNLIN_MEMORY:-2g}
   networks: [ring]
   healthcheck:
     test: ["CMD", "/usr/bin/nodetool", "ready"]

@@ -122,8 +122,8 @@ test_compose() {
     await "the health check of $n passes" is_healthy "${container[$n]}"
     mounts=$(docker inspect --format '{{range .Mounts}}{{println .Source}}{{end}}' "${container[$n]}")
     prints "$(printf '%s\n' ca.crt $n.crt $n.key)" sort < <(sed -n 's|.*/docker/certs/\?||p' <<< "$mounts")
-    prints $((1 << 30)) docker inspect --format '{{.HostConfig.Memory}}' "${container[$n]}"
-    docker logs "${container[$n]}" 2>&1 | grep 'memory limits memory=1 GiB' > /dev/null || fail "$n ignores its memory limit"
+    prints $((2 << 30)) docker inspect --format '{{.HostConfig.Memory}}' "${container[$n]}"
+    docker logs "${container[$n]}" 2>&1 | grep 'memory limits memory=2 GiB' > /dev/null || fail "$n ignores its memory limit"
   done
 
   inside n1 dunlin put alice "3 apples"
