@@ -142,8 +142,9 @@ fn clients() -> Result<()> {
     script("python3", "-m tests.clients.run")?.env("DUNLIN_REQUIRE_TOOLS", "1").run()
 }
 
-/// Checks a node against its OpenAPI description, with schemathesis.
+/// Checks a node against its OpenAPI description, with generated clients and with schemathesis.
 fn openapi() -> Result<()> {
+    script("python3", "-m tests.openapi.generated")?.run()?;
     script(installed_python()?, "-m tests.openapi.run")?.run()
 }
 
