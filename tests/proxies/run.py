@@ -92,9 +92,11 @@ def requests_arrive_unchanged(port):
     expect(403, port, "PUT", "blobs/page", "x", Host=site, Origin="http://other.example")
     expect(421, port, "GET", "blobs/page", Host="other.example")
 
-    for key, value in ("a//b%2F..%2Fc%20%3F", b"odd"), ("k" * 20_000, b"long"), ("large", os.urandom(16 << 20)):
+    for key, value in ("a//b%2F..%2Fc%20%3F", b"odd"), ("k" * 20_000, b"long"), ("large", os.urandom(2 << 20)):
         expect(204, port, "PUT", f"blobs/{key}", value)
         assert expect(200, 9040, "GET", f"blobs/{key}") == value == expect(200, port, "GET", f"blobs/{key}"), key
+    # Larger than any value, but cheap for the nodes.
+    expect(200, port, "POST", "blobs", '{"get": ["page"]}'.ljust(17 << 20))
 
 
 def serves(port, level="QUORUM"):
@@ -178,7 +180,9 @@ def last_node_serves_level_one():
 
 def main(directory):
     local = [binaries() / "dunlin", "local", "--dir", directory / "cluster"]
-    environment = {**os.environ, "DUNLIN_ADMIN__NAMES": NAME}
+    environment = {**os.environ, "DUNLIN_ADMIN__NAMES": NAME, "DUNLIN_NODE__MEMORY": "2 GiB"}
+    # The test does not retry, and the machine may be busy.
+    environment |= {f"DUNLIN_REPLICATION__{kind}_TIMEOUT_MS": "30000" for kind in ("READ", "WRITE")}
     with subprocess.Popen(
         [*local, "--until-stdin-closes"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment
     ) as launcher:
