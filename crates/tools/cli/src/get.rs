@@ -1,11 +1,13 @@
 //! `dunlin get`: reads keys. As with `grep`, exit status 1 means that something was not found, and 2 a failure.
 
-use crate::oneshot::{as_json, key_argument, print_json, tsv_line, values_of};
+use crate::oneshot::{
+    as_json, expiry_note, key_argument, print_json, tsv_line, ttl_cell, ttls_as_json, values_of,
+};
 use crate::output;
 use crate::table_client::{TableClient, TargetArgs, print_warnings};
 use anyhow::bail;
 use clap::Args;
-use dunlin_client::{ClientError, Context, CqlKey, CqlRow, CqlValue, GetResult};
+use dunlin_client::{ClientError, Context, CqlKey, CqlRow, GetResult};
 use dunlin_terminal::{Format, errln, outln, printable, write_or_stop};
 use futures::stream::{self, StreamExt};
 use std::process::ExitCode;
@@ -50,7 +52,7 @@ pub async fn run(args: GetArgs) -> anyhow::Result<ExitCode> {
 
 /// Reads a key with its TTLs. A row can outlive its only value, and then counts as missing.
 async fn read(table: &TableClient, key: &CqlKey) -> Result<GetResult<CqlRow>, ClientError> {
-    let get = table.client.get(&table.schema.name, key).timeout(table.remaining()).ttls();
+    let get = table.client.get(&table.schema.name, key).timeout(table.remaining());
     let get = if table.is_strict { get.strict() } else { get };
     let [column] = table.schema.value_columns() else { return get.all_columns().await };
 
@@ -65,7 +67,7 @@ fn print_object(table: &TableClient, key: &CqlKey, found: &GetResult<CqlRow>) ->
         ("key", table.key_as_json(key)),
         ("values", found.values.iter().map(|row| as_json(columns, values_of(row))).collect()),
         ("context", found.context.as_ref().map(Context::as_str).into()),
-        ("ttls", found.ttls.iter().map(|ttl| ttl.map(|ttl| ttl.as_secs())).collect()),
+        ("ttls", ttls_as_json(&found.ttls)),
         ("concurrent_deletion", found.has_concurrent_deletion.into()),
     ])
 }
@@ -102,13 +104,14 @@ impl GetArgs {
     /// Formats one sibling as tab-separated cells. A value that stands alone is not escaped, except for control
     /// characters on a terminal.
     fn line(&self, key: &CqlKey, row: &CqlRow, ttl: Option<Duration>) -> String {
-        let ttl = ttl.map(|ttl| CqlValue::Bigint(ttl.as_secs().cast_signed()));
+        let (note, ttl) = (expiry_note(ttl.filter(|_| !self.ttl)), ttl_cell(ttl));
         let key = key.iter().filter(|_| !self.more_keys.is_empty()).map(Some);
         let cells: Vec<_> = key.chain(values_of(row)).chain(self.ttl.then_some(ttl.as_ref())).collect();
-        match cells[..] {
+        let line = match cells[..] {
             [Some(value)] if self.more_keys.is_empty() => output::verbatim(&value.to_string()),
             _ => tsv_line(cells.into_iter()).trim_end_matches('\n').to_owned(),
-        }
+        };
+        line + &note
     }
 }
 
@@ -143,7 +146,7 @@ pub struct GetArgs {
     /// Print the value of one key byte for byte, without a line break; fails if it has concurrent values
     #[arg(long, conflicts_with_all = ["format", "more_keys", "ttl"])]
     raw: bool,
-    /// End each line with a tab and the seconds until the value expires, or \N if it does not
+    /// End each line with a tab and the seconds until the row expires, or \N if it does not
     #[arg(long)]
     ttl: bool,
     /// Output format

@@ -10,7 +10,7 @@ use dunlin_cql::system::DEFAULT_BLOB_TABLE;
 use dunlin_terminal::{Format, errln, outln, printable};
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use serde_json::Value;
-use std::io::Read;
+use std::io::{IsTerminal, Read};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -83,6 +83,22 @@ pub(crate) fn as_json<'a>(
 
 pub(crate) fn tsv_line<'a>(values: impl Iterator<Item = Option<&'a CqlValue>>) -> String {
     output::tsv(&[values.map(|value| Some(value?.to_string().into())).collect()])
+}
+
+/// Returns the seconds until each sibling expires, with null for one that never does.
+pub(crate) fn ttls_as_json(ttls: &[Option<Duration>]) -> Value {
+    ttls.iter().map(|ttl| ttl.map(|ttl| ttl.as_secs())).collect()
+}
+
+/// Returns the cell that `--ttl` adds to a line.
+pub(crate) fn ttl_cell(ttl: Option<Duration>) -> Option<CqlValue> {
+    ttl.map(|ttl| CqlValue::Bigint(ttl.as_secs().cast_signed()))
+}
+
+/// Returns the end of the line of a row that expires. It is empty except on a terminal: scripts rely on the cells.
+pub(crate) fn expiry_note(ttl: Option<Duration>) -> String {
+    let shown = ttl.filter(|_| std::io::stdout().is_terminal());
+    shown.map(|ttl| format!("\t(expires in {} s)", ttl.as_secs())).unwrap_or_default()
 }
 
 /// Writes a value given as an argument, in a file or on standard input.

@@ -1,6 +1,6 @@
 //! `dunlin scan`: lists the rows of a table or partition.
 
-use crate::oneshot::{tsv_line, values_of};
+use crate::oneshot::{expiry_note, tsv_line, ttl_cell, values_of};
 use crate::output::{members, object};
 use crate::table_client::{TableClient, TargetArgs, print_warnings};
 use anyhow::{Context as _, ensure};
@@ -43,7 +43,7 @@ pub async fn run(args: ScanArgs) -> anyhow::Result<ExitCode> {
         };
 
         if args.selects(&siblings) {
-            text.extend(siblings.iter().map(|row| line(row, &table.schema, args.format)));
+            text.extend(siblings.iter().map(|row| args.line(row, &table.schema)));
             left -= 1;
         }
         if text.len() >= SCAN_BUFFER_BYTES {
@@ -113,19 +113,27 @@ impl ScanArgs {
         (!self.conflicts || siblings.len() > 1 || siblings[0].has_concurrent_deletion)
             && self.partition_prefix().is_none_or(|prefix| key.starts_with(prefix))
     }
-}
 
-fn line(row: &ScanRow<CqlRow>, schema: &TableSchema, format: Format) -> String {
-    let values = (0..schema.primary_key().len()).map(|index| row.key.get(index)).chain(values_of(&row.value));
-    match format {
-        Format::Text => tsv_line(values),
-        Format::Json => object(members(&schema.columns, values)),
+    fn line(&self, row: &ScanRow<CqlRow>, schema: &TableSchema) -> String {
+        let key = (0..schema.primary_key().len()).map(|index| row.key.get(index));
+        let values = key.chain(values_of(&row.value));
+        match self.format {
+            Format::Text if self.ttl => tsv_line(values.chain([ttl_cell(row.ttl).as_ref()])),
+            Format::Text => format!("{}{}\n", tsv_line(values).trim_end_matches('\n'), expiry_note(row.ttl)),
+            Format::Json => {
+                // COPY has the same name for it, whereas a column may be called `ttl`.
+                let name = format!("ttl({})", schema.columns[0].name);
+                let ttl = row.ttl.map(|ttl| (name.as_str(), ttl.as_secs().into()));
+                object(members(&schema.columns, values).chain(ttl))
+            }
+        }
     }
 }
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Example: dunlin scan --table shop.baskets --limit 100\n--timeout applies to each page."
+    after_help = "Example: dunlin scan --table shop.baskets --limit 100\n--timeout applies to each page.\n\
+    With --format json, a row that expires has its remaining seconds in \"ttl(KEY)\", where KEY is the first key column."
 )]
 pub struct ScanArgs {
     /// Read only this partition: its key and any leading clustering values, separated by colons
@@ -141,6 +149,9 @@ pub struct ScanArgs {
     /// Read the partition in the reverse of its clustering order
     #[arg(long, requires = "partition")]
     pub reverse: bool,
+    /// End each line with a tab and the seconds until the row expires, or \N if it does not
+    #[arg(long, conflicts_with = "format")]
+    pub ttl: bool,
     /// Stop after this many rows, each with all its siblings
     #[arg(long)]
     pub limit: Option<u64>,

@@ -52,8 +52,8 @@ fn apply(mirror: &mut Connection, batch: &ChangeBatch) -> rusqlite::Result<()> {
     for change in &batch.changes {
         match change {
             TableChange::Reset => transaction.execute("DELETE FROM messages", ())?,
-            TableChange::Row { key, values } => {
-                // The table uses last_write_wins, so a row has no siblings.
+            TableChange::Row { key, values, .. } => {
+                // The table uses last_write_wins, so a row has no siblings. Its rows do not expire.
                 let body = values.first().and_then(|row| row.get("body")?.as_str());
                 transaction.execute(
                     "REPLACE INTO messages VALUES (?, ?, ?)",

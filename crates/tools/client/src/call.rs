@@ -5,6 +5,7 @@ mod changes;
 mod clauses;
 mod conditional;
 mod execute;
+mod expiry;
 mod get;
 mod scan;
 mod update;

@@ -336,7 +336,8 @@ impl Client {
     /// Follows the changes of a table, or of some of its rows.
     ///
     /// After a row changes, the stream delivers that state or a later one, at least once. **Versions in between may be
-    /// skipped**, and different rows arrive in no particular order. The expiry of a TTL is not a change.
+    /// skipped**, and different rows arrive in no particular order. The expiry of a TTL is not a change: each
+    /// row says when it expires.
     ///
     /// # Examples
     ///

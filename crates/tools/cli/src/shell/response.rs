@@ -209,7 +209,7 @@ fn term_type(schema: &TableSchema, term: &Term) -> Option<ColumnType> {
             _ => return None,
         },
         Term::Call { name, arguments } => match (name.as_str(), arguments.first().and_then(of)) {
-            ("ttl" | "count" | "collection_count", _) => ColumnType::Bigint,
+            ("ttl" | "row_ttl" | "count" | "collection_count", _) => ColumnType::Bigint,
             ("min" | "max" | "sum" | "avg", argument) => argument?,
             ("map_keys", Some(ColumnType::Map(entry))) => ColumnType::set(entry.0.clone()),
             ("map_values", argument) => ColumnType::list(member_type(&argument?)?),

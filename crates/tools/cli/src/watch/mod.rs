@@ -146,6 +146,7 @@ The member \"change\" of each line says what to do with a copy of the rows:
   row     replace the row \"key\" by \"values\", which has one object for each sibling
   delete  remove the row \"key\"
   clear   remove the rows of \"partition\" within the bounds \"from\" or \"after\", \"to\" or \"before\"
+No line reports an expiry: \"ttls\" has the seconds until each sibling of a row expires, or null for never.
 A line may be repeated, and if a row changes several times, the versions in between may be skipped.
 Temporary errors are printed on standard error and retried on other nodes.")]
 pub struct WatchArgs {

@@ -1,5 +1,6 @@
 //! Standard output of `dunlin watch`: JSON lines, in a file that successive runs append to, or in a pipe.
 
+use crate::oneshot::ttls_as_json;
 use crate::output::{members, object};
 use dunlin_client::{ChangeBatch, CqlKey, CqlRow, TableChange, TableSchema};
 use dunlin_cql::text::watch::WatchChange;
@@ -65,13 +66,14 @@ fn format_change(change: &TableChange, schema: &TableSchema) -> String {
     match change {
         TableChange::Reset => line("reset", []),
         TableChange::Delete { key } => line("delete", [("key", key_object(key))]),
-        TableChange::Row { key, values } => {
+        TableChange::Row { key, values, ttls } => {
             let columns = schema.value_columns();
             let (statics, regular) =
                 columns.split_at(columns.partition_point(|column| column.kind == ColumnKind::Static));
             let columns = if schema.is_static_key(key.len()) { statics } else { regular };
             let cells = |row: &CqlRow| members(columns, row.cells().map(|(_, cell)| cell)).collect::<Value>();
-            line("row", [("key", key_object(key)), ("values", values.iter().map(cells).collect())])
+            let values = values.iter().map(cells).collect();
+            line("row", [("key", key_object(key)), ("values", values), ("ttls", ttls_as_json(ttls))])
         }
         TableChange::Clear { partition, from, to } => {
             let clustering = &schema.primary_key()[schema.partition_key().len()..];

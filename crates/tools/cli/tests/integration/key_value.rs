@@ -118,7 +118,17 @@ fn get_shows_several_keys_and_their_renewed_ttls() {
          INSERT INTO t (k, v, s) VALUES (1, 1, {1}) USING TTL 9000; \
          UPDATE t USING TTL 2000 SET s = s + {2} WHERE k = 1",
     );
-    assert_eq!(ttl("1 --table t"), 2000);
+    assert_eq!(ttl("1 --table t"), 9000, "a row expires with its last part");
+
+    let last_number = |line| {
+        let out = run(&node, line).1;
+        let number = out.rsplit(|c: char| !c.is_ascii_digit()).find(|digits| !digits.is_empty());
+        number.expect(&out).parse::<u64>().unwrap().next_multiple_of(1000)
+    };
+    for line in ["scan --table t --ttl", "scan --table t --format json", "watch t --until-caught-up"] {
+        assert_eq!(last_number(line), 9000, "{line}");
+    }
+    assert_eq!(run(&node, "scan --table t").1, "1\t{1, 2}\t1\n");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The changes that a watch delivers, and their decoding from a reply to `WATCH`.
 
 use super::clauses::decode_cell;
+use super::expiry;
 use crate::reply::StatementReply;
 use crate::row::{CqlKey, CqlRow};
 use crate::schema::{ColumnSchema, TableSchema};
@@ -11,6 +12,7 @@ use dunlin_cql::value::TypeError;
 use dunlin_types::schema::ColumnKind;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The result of one poll. Apply the changes in order, and only then save the token.
 #[derive(Debug, Clone, PartialEq)]
@@ -39,6 +41,9 @@ pub enum TableChange {
         key: CqlKey,
         /// The row's current cells: one entry, or one for each sibling.
         values: Vec<CqlRow>,
+        /// The time until each of them expires, with its last part; `None` if it never does. **No change reports the
+        /// expiry**, so remove the copy then.
+        ttls: Vec<Option<Duration>>,
     },
     /// Remove a row, if the copy has it.
     Delete {
@@ -64,6 +69,7 @@ pub enum TableChange {
 struct ChangeLine<'r> {
     change: WatchChange,
     key: &'r [Option<SharedText>],
+    /// The cells of the selected columns, and then those of the expiry.
     values: &'r [Option<SharedText>],
     token: Option<&'r str>,
 }
@@ -94,6 +100,11 @@ impl<'r> ChangeLine<'r> {
         Ok(CqlRow::from_cells(decoded))
     }
 
+    fn decode_ttl(&self, columns: &[ColumnSchema], is_static: bool) -> Option<Duration> {
+        let (values, ttls) = self.values.split_at_checked(columns.len())?;
+        if is_static { expiry::of_statics(columns, values, ttls) } else { expiry::of_row(ttls) }
+    }
+
     fn decode_bound(&self, schema: &TableSchema) -> Result<Bound<CqlKey>, TypeError> {
         let key = self.decode_key(schema)?;
         let clustering: CqlKey = key.iter().skip(schema.partition_key().len()).cloned().collect();
@@ -105,7 +116,7 @@ impl<'r> ChangeLine<'r> {
     }
 }
 
-/// Decodes a reply that has the primary key and `columns`. It fails on anything that it does not understand,
+/// Decodes a reply that has the primary key, `columns` and their expiry. It fails on anything that it does not understand,
 /// because skipping a line could lose a change.
 pub(super) fn decode_batch(
     reply: &StatementReply,
@@ -114,8 +125,9 @@ pub(super) fn decode_batch(
 ) -> Result<ChangeBatch, TypeError> {
     let malformed = |what: &str| TypeError(format!("the response to WATCH on {} has {what}", schema.name));
     let names = schema.primary_key().iter().chain(columns).map(|column| &*column.name);
-    let expected = [CHANGE_COLUMN].into_iter().chain(names).chain([TOKEN_COLUMN]);
-    if !expected.eq(reply.columns.iter().flatten().map(String::as_str)) {
+    let mut found = reply.columns.iter().flatten().map(String::as_str);
+    let has_columns = [CHANGE_COLUMN].into_iter().chain(names).all(|name| found.next() == Some(name));
+    if !has_columns || found.next_back() != Some(TOKEN_COLUMN) {
         return Err(malformed("other columns than the table"));
     }
 
@@ -145,7 +157,8 @@ pub(super) fn decode_batch(
             (WatchChange::Row, siblings) => {
                 let is_static = schema.is_static_key(key.len());
                 let values = siblings.iter().map(|line| line.decode_values(columns, is_static));
-                TableChange::Row { key, values: values.collect::<Result<_, _>>()? }
+                let ttls = siblings.iter().map(|line| line.decode_ttl(columns, is_static)).collect();
+                TableChange::Row { key, values: values.collect::<Result<_, _>>()?, ttls }
             }
             (_, [from, to]) => TableChange::Clear {
                 partition: key.iter().take(schema.partition_key().len()).cloned().collect(),

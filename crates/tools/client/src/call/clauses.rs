@@ -1,11 +1,13 @@
 //! The selectors and `WHERE` clauses of the statements that typed calls send, and the decoding of the
 //! selected cells.
 
+use super::expiry;
 use crate::error::ClientError;
 use crate::row::{CqlKey, CqlRow};
 use crate::schema::{ColumnSchema, TableSchema};
 use crate::tokens::Context;
 use crate::value::CqlValue;
+use dunlin_cql::limits::SELECT_ITEMS_MAX;
 use dunlin_cql::text::reply::SharedText;
 use dunlin_cql::value::TypeError;
 use dunlin_types::display::listed;
@@ -132,20 +134,23 @@ impl ColumnSelection {
     }
 }
 
-/// Returns the selectors of `columns`, followed by those of a [`SiblingVersion`] if `with_context` is set and the
-/// table has contexts.
-pub(super) fn selectors<'c>(
+/// Returns the selectors of a read: `key`, the selected columns, those of a [`SiblingVersion`] if `with_context` is set
+/// and the table has contexts, and those of the [`expiry`], as far as a statement has room for them.
+pub(super) fn selectors(
     schema: &TableSchema,
-    columns: impl IntoIterator<Item = &'c ColumnSchema>,
+    key: &[ColumnSchema],
+    selection: &ColumnSelection,
     with_context: bool,
-) -> String {
-    let context = schema
-        .context_column()
-        .filter(|_| with_context)
-        .map(|column| format!("CONTEXT({column}), DELETED({column})"));
-    let list = listed(columns.into_iter().map(ColumnSchema::to_string).chain(context));
+) -> Result<String, ClientError> {
+    let columns = selection.resolve(schema)?;
+    let mut all: Vec<_> = key.iter().chain(columns.iter()).map(ColumnSchema::to_string).collect();
+    if let Some(column) = schema.context_column().filter(|_| with_context) {
+        all.extend([format!("CONTEXT({column})"), format!("DELETED({column})")]);
+    }
+    let room = SELECT_ITEMS_MAX.saturating_sub(all.len());
+    all.extend(expiry::selectors(schema, &columns).into_iter().take(room));
     // A read without columns still tells whether the row exists.
-    if list.is_empty() { listed(schema.primary_key()) } else { list }
+    Ok(if all.is_empty() { listed(schema.primary_key()) } else { listed(all) })
 }
 
 /// The version details in a row of a `siblings` table.

@@ -1,9 +1,9 @@
 //! Reads by key.
 
 use super::clauses::{
-    ColumnSelection, DecodeCells, ReplyCells, SiblingVersion, decode_row, decode_value, row_condition,
-    selectors,
+    ColumnSelection, DecodeCells, SiblingVersion, decode_row, decode_value, row_condition, selectors,
 };
+use super::expiry;
 use crate::dispatch::{CONCURRENCY_MAX, CallDeadline, Dispatch};
 use crate::error::ClientError;
 use crate::reply::StatementReply;
@@ -15,7 +15,6 @@ use crate::value::CqlValue;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::statement::{Bindable, UsingOptions};
 use dunlin_types::Consistency;
-use dunlin_types::schema::ColumnType;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use std::future::IntoFuture;
@@ -33,8 +32,7 @@ pub struct GetResult<T = CqlValue> {
     /// Whether the key has values, and was also deleted by a client that had not seen them. A write or deletion
     /// with [`Self::context`] resolves the conflict.
     pub has_concurrent_deletion: bool,
-    /// The time to live of each value, if [`GetCall::ttls`] requested it; `None` if it does not expire. For a row or
-    /// a collection, it is that of the part which expires first.
+    /// The time until each value expires; `None` if it never does. A row or a collection expires with its last part.
     pub ttls: Vec<Option<Duration>>,
     /// Number of nodes that answered in place of replicas; see [`crate::StatementReply::fallbacks`].
     pub fallbacks: u32,
@@ -70,13 +68,12 @@ pub struct GetCall<'a> {
     table: &'a TableName,
     key: CqlKey,
     using: UsingOptions,
-    reads_ttls: bool,
     timeout: Option<Duration>,
 }
 
 impl<'a> GetCall<'a> {
     pub(crate) fn new(dispatch: &'a Arc<Dispatch>, table: &'a TableName, key: CqlKey) -> GetCall<'a> {
-        GetCall { dispatch, table, key, using: UsingOptions::default(), reads_ttls: false, timeout: None }
+        GetCall { dispatch, table, key, using: UsingOptions::default(), timeout: None }
     }
 
     /// Overrides the client's consistency level for this call. [`Consistency::Serial`] makes the read
@@ -96,12 +93,6 @@ impl<'a> GetCall<'a> {
     /// it fails with `STALE`.
     pub fn after(mut self, context: impl Into<Context>) -> GetCall<'a> {
         self.using.after = Some(Bindable::Given(context.into().to_string()));
-        self
-    }
-
-    /// Also returns the remaining time to live of each value, in [`GetResult::ttls`].
-    pub fn ttls(mut self) -> GetCall<'a> {
-        self.reads_ttls = true;
         self
     }
 
@@ -150,7 +141,7 @@ impl<'a> GetCall<'a> {
         self.using.timeout = server_timeout(self.timeout, Idempotence::ReadOnly);
         let statement = |schema: &TableSchema| self.statement(schema, &selection);
         let decode = |reply, schema: &TableSchema| {
-            self.decode_reply(reply, schema, &selection.resolve(schema)?, decode)
+            Self::decode_reply(reply, schema, &selection.resolve(schema)?, decode)
         };
         self.dispatch
             .with_schema(self.table, &self.using, |_| Idempotence::ReadOnly, deadline, statement, decode)
@@ -158,19 +149,12 @@ impl<'a> GetCall<'a> {
     }
 
     fn statement(&self, schema: &TableSchema, selection: &ColumnSelection) -> Result<String, ClientError> {
-        let columns = selection.resolve(schema)?;
-        let mut selectors = selectors(schema, columns.iter(), true);
-        if self.reads_ttls {
-            let expiring = columns.iter().filter(|column| column.ty != ColumnType::Counter);
-            selectors.extend(expiring.map(|column| format!(", TTL({column})")));
-        }
-
+        let selectors = selectors(schema, &[], selection, true)?;
         let condition = row_condition(schema, &self.key)?;
         Ok(format!("SELECT {selectors} FROM {} WHERE {condition}{}", self.table, self.using))
     }
 
     fn decode_reply<T>(
-        &self,
         reply: StatementReply,
         schema: &TableSchema,
         columns: &[ColumnSchema],
@@ -197,18 +181,11 @@ impl<'a> GetCall<'a> {
                 found.has_concurrent_deletion = !found.is_absent();
             } else if let Some(value) = value {
                 found.values.push(value);
-                found.ttls.extend(self.reads_ttls.then(|| shortest_ttl(cells, columns.len())));
+                found.ttls.push(expiry::of_row(cells.as_slice()));
             }
         }
         Ok(found)
     }
-}
-
-/// Returns the least TTL in the next `count` cells. A collection that is not frozen has a list, such as `[60, null]`.
-fn shortest_ttl(cells: ReplyCells, count: usize) -> Option<Duration> {
-    let shortest =
-        |cell: &str| cell.split(['[', ',', ' ', ']']).filter_map(|ttl| ttl.parse::<u64>().ok()).min();
-    cells.take(count).flatten().filter_map(|cell| shortest(&cell)).min().map(Duration::from_secs)
 }
 
 impl<'a> IntoFuture for GetCall<'a> {

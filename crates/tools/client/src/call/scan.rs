@@ -4,6 +4,7 @@ use super::clauses::{
     ClusteringBounds, ColumnSelection, DecodeCells, RowScope, SiblingVersion, decode_cell, decode_row,
     decode_value, selectors, where_clause,
 };
+use super::expiry;
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
 use crate::reply::StatementReply;
@@ -171,23 +172,28 @@ impl ScanCall {
             let key =
                 schema.primary_key().iter().filter_map(|column| decode_cell(column, &mut cells).transpose());
             let key: CqlKey = key.collect::<Result<_, _>>()?;
+            let statics = schema.is_static_key(key.len()).then(|| cells.as_slice().to_vec());
             let value = decode(&columns, &mut cells)?;
-            let SiblingVersion { context, is_deletion } = SiblingVersion::decode(schema, &mut cells);
+            let version = self.contexts.then(|| SiblingVersion::decode(schema, &mut cells));
+            let SiblingVersion { context, is_deletion } = version.unwrap_or_default();
+            let ttl = match statics {
+                Some(values) => expiry::of_statics(&columns, &values, cells.as_slice()),
+                None => expiry::of_row(cells.as_slice()),
+            };
 
             if is_deletion {
                 for sibling in rows.iter_mut().rev().take_while(|row| row.key.is_same_row(&key)) {
                     sibling.has_concurrent_deletion = true;
                 }
             } else if let Some(value) = value {
-                rows.push(ScanRow { key, value, context, has_concurrent_deletion: false });
+                rows.push(ScanRow { key, value, ttl, context, has_concurrent_deletion: false });
             }
         }
         Ok(FetchedPage { rows, next, fallbacks })
     }
 
     fn statement(&self, schema: &TableSchema, page: Option<&PageToken>) -> Result<String, ClientError> {
-        let values = self.selection.resolve(schema)?;
-        let selectors = selectors(schema, schema.primary_key().iter().chain(values.iter()), self.contexts);
+        let selectors = selectors(schema, schema.primary_key(), &self.selection, self.contexts)?;
         let condition = where_clause(schema, &self.scope)?;
         let order = if self.is_reversed { reversed_order(schema) } else { String::new() };
         // The page token tracks how much of the limit remains.
@@ -216,6 +222,8 @@ pub struct ScanRow<T = CqlValue> {
     pub key: CqlKey,
     /// The row's value. Each sibling of a key is a separate row.
     pub value: T,
+    /// The time until the row expires, with its last part; `None` if it never does.
+    pub ttl: Option<Duration>,
     /// The key's causal context (see [`super::GetResult::context`]), if requested with
     /// [`ScanCall::contexts`].
     pub context: Option<Context>,

@@ -1,6 +1,6 @@
 //! A watch: its options, and its polls as a stream that fails over.
 
-use super::changes::{ChangeBatch, decode_batch};
+use super::changes::{ChangeBatch, TableChange, decode_batch};
 use super::clauses::{ClusteringBounds, ColumnSelection, RowScope, selectors, where_clause};
 use crate::address::PEERS_QUERY;
 use crate::connection::Connection;
@@ -133,12 +133,15 @@ impl WatchCall {
         WatchStream(updates.fuse().boxed())
     }
 
+    /// Returns whether a batch is incomplete if a column has been added. The statement has to name the columns, because
+    /// `*` cannot be combined with the selectors of the expiry.
+    fn may_lack_columns(&self, batch: &ChangeBatch) -> bool {
+        matches!(self.selection, ColumnSelection::All)
+            && batch.changes.iter().any(|change| matches!(change, TableChange::Row { .. }))
+    }
+
     fn statement(&self, schema: &TableSchema, wait: Duration) -> Result<String, ClientError> {
-        let selectors = match &self.selection {
-            // A list of names would silently leave out a column that is added later.
-            ColumnSelection::All => "*".to_owned(),
-            named => selectors(schema, named.resolve(schema)?.iter(), false),
-        };
+        let selectors = selectors(schema, &[], &self.selection, false)?;
         let condition = where_clause(schema, &self.scope)?;
         let limit = self.page_size.map(|changes| format!(" LIMIT {changes}")).unwrap_or_default();
         let timeout = server_timeout(Some(self.dispatch.timeout), Idempotence::ReadOnly);
@@ -258,7 +261,7 @@ impl WatchPoller {
         if is_retried { Ok(WatchUpdate::Retrying(error)) } else { Err(error) }
     }
 
-    /// Polls one node. Repeats the poll if the table was altered so that the reply does not match the schema.
+    /// Polls one node. Repeats the poll if the table was altered since the statement was built.
     async fn poll(
         &self,
         node: &PooledNode,
@@ -290,17 +293,25 @@ impl WatchPoller {
                 call.dispatch.discover(&peers, node);
             }
 
-            let reply = reply?;
-            let error = match decode_batch(&reply, &schema, &call.selection.resolve(&schema)?) {
-                Ok(batch) => return Ok((batch, connection)),
-                Err(error) => error,
+            let outcome = match reply {
+                Ok(reply) => {
+                    decode_batch(&reply, &schema, &call.selection.resolve(&schema)?).map_err(|error| {
+                        ClientError::Protocol { addr: node.addr.clone(), what: error.to_string() }
+                    })
+                }
+                // It may name a column that was dropped.
+                Err(ClientError::Failed(failure)) if failure.is_invalid() => Err(failure.into()),
+                Err(error) => return Err(error),
             };
-
-            let fresh = self.fetch_schema(&mut connection).await?;
-            if fresh == schema {
-                return Err(ClientError::Protocol { addr: node.addr.clone(), what: error.to_string() });
+            if outcome.as_ref().is_ok_and(|batch| !call.may_lack_columns(batch)) {
+                return Ok((outcome?, connection));
             }
-            schema = fresh;
+
+            match self.fetch_schema(&mut connection).await {
+                Ok(fresh) if fresh != schema => schema = fresh,
+                Err(error) if outcome.is_ok() || error.is_temporary() => return Err(error),
+                _ => return Ok((outcome?, connection)),
+            }
         }
     }
 

@@ -64,7 +64,7 @@ async fn read_options_are_sent() {
     assert_eq!(
         seen.all(),
         [
-            "SELECT value, CONTEXT(value), DELETED(value) FROM t WHERE key = 'k' USING CONSISTENCY ONE AND AFTER 'mine' AND TIMEOUT 675ms;"
+            "SELECT value, CONTEXT(value), DELETED(value), TTL(value) FROM t WHERE key = 'k' USING CONSISTENCY ONE AND AFTER 'mine' AND TIMEOUT 675ms;"
         ]
     );
 }
@@ -82,7 +82,7 @@ async fn last_write_wins_table_has_no_contexts() {
     let (client, seen) = client_of("COLUMNS\tselect\nROW\t1.5\nEND\trows=1\n").await;
     let found = client.get(&lww(), 5).await.unwrap();
     assert_eq!((found.value().unwrap().as_f64(), found.context), (Some(1.5), None));
-    assert_eq!(seen.all(), ["SELECT \"select\" FROM dunlin.lww WHERE \"Id\" = 5;"]);
+    assert_eq!(seen.all(), ["SELECT \"select\", TTL(\"select\") FROM dunlin.lww WHERE \"Id\" = 5;"]);
 }
 
 #[tokio::test]
@@ -239,7 +239,7 @@ async fn scan_options_are_sent() {
     assert_eq!(
         seen.all(),
         [
-            "SELECT key, value, CONTEXT(value), DELETED(value) FROM t WHERE TOKEN(key) >= 5 AND TOKEN(key) <= 9223372036854775807 \
+            "SELECT key, value, CONTEXT(value), DELETED(value), TTL(value) FROM t WHERE TOKEN(key) >= 5 AND TOKEN(key) <= 9223372036854775807 \
           LIMIT 7 USING CONSISTENCY ONE;"
         ]
     );

@@ -38,7 +38,7 @@ async fn get_returns_one_row_per_sibling() {
     assert_eq!(found.context, Some(Context::new("ctx")));
     assert_eq!(
         seen.all(),
-        ["SELECT \"City\", age, CONTEXT(\"City\"), DELETED(\"City\") FROM users WHERE id = 1;"]
+        ["SELECT \"City\", age, CONTEXT(\"City\"), DELETED(\"City\"), ROW_TTL(id) FROM users WHERE id = 1;"]
     );
 }
 
@@ -48,7 +48,10 @@ async fn get_selects_columns_by_name() {
     let found = client.get(&users, 1).columns(["age"]).await.unwrap();
     assert_eq!(found.value(), Some(&CqlRow::new().set("age", 31)));
     assert_eq!(found.context, Some(Context::new("ctx")));
-    assert_eq!(seen.all(), ["SELECT age, CONTEXT(\"City\"), DELETED(\"City\") FROM users WHERE id = 1;"]);
+    assert_eq!(
+        seen.all(),
+        ["SELECT age, CONTEXT(\"City\"), DELETED(\"City\"), ROW_TTL(id) FROM users WHERE id = 1;"]
+    );
 }
 
 #[tokio::test]
@@ -60,7 +63,7 @@ async fn scan_selects_columns_by_name_and_keeps_null_cells() {
         assert_eq!((row.key[0].as_i64(), row.value), (Some(key), expected));
     }
     assert!(rows.next().await.is_none());
-    assert_eq!(seen.all(), ["SELECT id, age FROM users;"]);
+    assert_eq!(seen.all(), ["SELECT id, age, ROW_TTL(id) FROM users;"]);
 }
 
 #[tokio::test]
@@ -113,7 +116,7 @@ async fn slice_reverses_a_descending_table_and_returns_keys() {
     assert_eq!(
         seen.all(),
         [
-            "SELECT room, day, seq, topic FROM chat WHERE room = 'a' AND day = 1 AND seq <= 3 ORDER BY seq ASC;"
+            "SELECT room, day, seq, topic, ROW_TTL(room), TTL(topic) FROM chat WHERE room = 'a' AND day = 1 AND seq <= 3 ORDER BY seq ASC;"
         ]
     );
 }

@@ -12,7 +12,8 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Stdio};
 use std::sync::{Mutex, mpsc};
 
-const LINE: &str = "{\"change\":\"row\",\"key\":{\"key\":\"k\"},\"values\":[{\"value\":\"v\"}]}\n";
+const LINE: &str =
+    "{\"change\":\"row\",\"key\":{\"key\":\"k\"},\"values\":[{\"value\":\"v\"}],\"ttls\":[null]}\n";
 
 /// Returns a page of `dunlin.kv` with one row.
 fn page(token: &str) -> Option<String> {
@@ -138,9 +139,9 @@ fn parts_together_print_each_change_of_a_real_table_once() {
     for (statement, line) in [
         (
             "UPDATE t SET v = v + {2} WHERE k = 1 AND c = 0",
-            r#""row","key":{"c":0,"k":1},"values":[{"v":[1,2]}]"#,
+            r#""row","key":{"c":0,"k":1},"values":[{"v":[1,2]}],"ttls":[null]"#,
         ),
-        ("UPDATE t SET s = true WHERE k = 2", r#""row","key":{"k":2},"values":[{"s":true}]"#),
+        ("UPDATE t SET s = true WHERE k = 2", r#""row","key":{"k":2},"values":[{"s":true}],"ttls":[null]"#),
         ("DELETE FROM t WHERE k = 3 AND c = 0", r#""delete","key":{"c":0,"k":3}"#),
         ("DELETE FROM t WHERE k = 4 AND c <= 5", r#""clear","partition":{"k":4},"to":[5]"#),
     ] {
@@ -152,5 +153,10 @@ fn parts_together_print_each_change_of_a_real_table_once() {
     shell("WATCH v AS w FROM t WHERE k = 1 USING WAIT 0s", r#"{"[change]":"row","k":1,"c":0,"w":[1,2]}"#);
     let watch =
         ["watch", "t", "--host", &node.host, "--until-caught-up", "--partition", "5:0", "--print-tokens"];
-    check(&watch, 0, "\"k\":5},\"values\":[{\"v\":[1]}]}\n{\"change\":\"caught_up\",\"token\":", "");
+    check(
+        &watch,
+        0,
+        "\"k\":5},\"values\":[{\"v\":[1]}],\"ttls\":[null]}\n{\"change\":\"caught_up\",\"token\":",
+        "",
+    );
 }

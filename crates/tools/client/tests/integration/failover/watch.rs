@@ -5,6 +5,7 @@ use dunlin_client::{
     ChangeBatch, Client, ClientError, CqlKey, CqlRow, ResumeToken, TableChange, WatchStream, WatchUpdate,
 };
 use dunlin_tests::doctest::with_client;
+use std::collections::BTreeMap;
 use std::future::{pending, ready};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
@@ -121,7 +122,8 @@ async fn waiting_watches_do_not_delay_other_calls_and_next_is_cancel_safe() {
     }
     client.execute("SELECT * FROM t").await.unwrap();
     released.add_permits(1);
-    let siblings = TableChange::Row { key: "k".into(), values: vec![CqlRow::new().set("value", "v"); 2] };
+    let values = vec![CqlRow::new().set("value", "v"); 2];
+    let siblings = TableChange::Row { key: "k".into(), values, ttls: vec![None; 2] };
     assert_eq!(catch_up(&mut updates).await, [siblings]);
     assert_eq!(seen.count(), 3);
 }
@@ -146,7 +148,7 @@ fn watch_follows_a_slice_through_deletions_and_schema_changes() {
         let mut updates = watch.clone().stream();
         assert_eq!(catch_up(&mut updates).await, [TableChange::Reset]);
 
-        let row = |key: CqlKey, cells| TableChange::Row { key, values: vec![cells] };
+        let row = |key: CqlKey, cells| TableChange::Row { key, values: vec![cells], ttls: vec![None] };
         let body = CqlRow::new().set("body", "hi");
         let (from, to) = (Bound::Included(3.into()), Bound::Included(5.into()));
         for (statement, expected) in [
@@ -178,8 +180,52 @@ fn watch_follows_a_slice_through_deletions_and_schema_changes() {
         let changes = catch_up(&mut watch.columns(["body"]).page_size(1).stream()).await;
         assert!(changes.contains(&row(("a", 1).into(), body)), "{changes:?}");
 
+        client.execute("ALTER TABLE chat DROP age").await?;
+        let changes = catch_up(&mut updates).await;
+        assert!(changes.contains(&row(("a", 1).into(), CqlRow::new().set("body", "hi"))), "{changes:?}");
+
         client.execute("DROP TABLE chat").await?;
         assert!(matches!(updates.next().await, Some(Err(ClientError::Failed(_)))));
+        Ok(())
+    });
+}
+
+#[test]
+fn every_read_says_when_a_row_expires() {
+    with_client(async |client, _| {
+        let columns = "k int, c int, s set<int> STATIC, u int STATIC, a int, b set<int>, PRIMARY KEY (k, c)";
+        client.execute(&format!("CREATE TABLE t ({columns})")).await?;
+        for statement in [
+            "UPDATE t USING TTL 1000 SET a = 1 WHERE k = 1 AND c IN (1, 2)",
+            "UPDATE t USING TTL 2000 SET b = {1} WHERE k = 1 AND c = 1",
+            "UPDATE t SET b = {1} WHERE k = 1 AND c = 2",
+            "INSERT INTO t (k, c) VALUES (1, 3) USING TTL 3000",
+            "UPDATE t USING TTL 4000 SET s = {1, 2} WHERE k = 2",
+        ] {
+            client.execute(statement).await?;
+        }
+
+        let rounded = |ttl: Option<Duration>| ttl.map(|ttl| ttl.as_secs().next_multiple_of(1000));
+        let expected = [("1:1", Some(2000)), ("1:2", None), ("1:3", Some(3000)), ("2", Some(4000))];
+        let expected = BTreeMap::from(expected.map(|(key, ttl)| (key.to_owned(), ttl)));
+
+        let changes = catch_up(&mut client.watch(&t()).stream()).await.into_iter();
+        let watched = changes.filter_map(|change| match change {
+            TableChange::Row { key, ttls, .. } => Some((key.to_string(), rounded(ttls[0]))),
+            _ => None,
+        });
+        assert_eq!(watched.collect::<BTreeMap<_, _>>(), expected);
+
+        let (mut rows, mut scanned) = (client.scan(&t()).all_columns(), BTreeMap::new());
+        while let Some(row) = rows.next().await.transpose()? {
+            scanned.insert(row.key.to_string(), rounded(row.ttl));
+        }
+        assert_eq!(scanned, expected);
+
+        for c in 1..=3 {
+            let found = client.get(&t(), (1, c)).columns(["a"]).await?;
+            assert_eq!(rounded(found.ttls[0]), expected[&format!("1:{c}")]);
+        }
         Ok(())
     });
 }
