@@ -1,5 +1,6 @@
 //! `dunlin get`: reads keys. As with `grep`, exit status 1 means that something was not found, and 2 a failure.
 
+use crate::document::{MemberArgs, default_for_member};
 use crate::oneshot::{
     as_json, expiry_note, key_argument, print_json, tsv_line, ttl_cell, ttls_as_json, values_of,
 };
@@ -8,8 +9,10 @@ use crate::table_client::{TableClient, TargetArgs, print_warnings};
 use anyhow::bail;
 use clap::Args;
 use dunlin_client::{ClientError, Context, CqlKey, CqlRow, GetResult};
+use dunlin_cql::system::{DEFAULT_KEYSPACE, DEFAULT_TABLE};
 use dunlin_terminal::{Format, errln, outln, printable, write_or_stop};
 use futures::stream::{self, StreamExt};
+use serde_json::Value;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -33,7 +36,7 @@ pub async fn run(args: GetArgs) -> anyhow::Result<ExitCode> {
     let keys = std::iter::once(&args.key).chain(&args.more_keys).map(|key| table.parse_key(key));
     let keys = keys.collect::<anyhow::Result<Vec<_>>>()?;
 
-    let reads = stream::iter(&keys).map(|key| read(&table, key)).buffered(CONCURRENT_READS_MAX);
+    let reads = stream::iter(&keys).map(|key| read(&table, key, &args.member)).buffered(CONCURRENT_READS_MAX);
     let mut results = stream::iter(&keys).zip(reads);
     let mut status = ExitCode::SUCCESS;
     while let Some((key, found)) = results.next().await {
@@ -51,9 +54,17 @@ pub async fn run(args: GetArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Reads a key with its TTLs. A row can outlive its only value, and then counts as missing.
-async fn read(table: &TableClient, key: &CqlKey) -> Result<GetResult<CqlRow>, ClientError> {
+async fn read(
+    table: &TableClient,
+    key: &CqlKey,
+    member: &MemberArgs,
+) -> Result<GetResult<CqlRow>, ClientError> {
     let get = table.client.get(&table.schema.name, key).timeout(table.remaining());
     let get = if table.is_strict { get.strict() } else { get };
+    let get = match &member.pointer {
+        Some(pointer) => get.member(pointer),
+        None => get,
+    };
     let [column] = table.schema.value_columns() else { return get.all_columns().await };
 
     let GetResult { values, context, has_concurrent_deletion, ttls, fallbacks, warnings } = get.await?;
@@ -63,12 +74,15 @@ async fn read(table: &TableClient, key: &CqlKey) -> Result<GetResult<CqlRow>, Cl
 
 fn print_object(table: &TableClient, key: &CqlKey, found: &GetResult<CqlRow>) -> anyhow::Result<()> {
     let columns = table.schema.value_columns();
+    let json = |row: &CqlRow| {
+        output::document(&table.schema, row).unwrap_or_else(|| as_json(columns, values_of(row)).to_string())
+    };
     print_json([
-        ("key", table.key_as_json(key)),
-        ("values", found.values.iter().map(|row| as_json(columns, values_of(row))).collect()),
-        ("context", found.context.as_ref().map(Context::as_str).into()),
-        ("ttls", ttls_as_json(&found.ttls)),
-        ("concurrent_deletion", found.has_concurrent_deletion.into()),
+        ("key", table.key_as_json(key).to_string()),
+        ("values", output::array(found.values.iter().map(json))),
+        ("context", Value::from(found.context.as_ref().map(Context::as_str)).to_string()),
+        ("ttls", ttls_as_json(&found.ttls).to_string()),
+        ("concurrent_deletion", found.has_concurrent_deletion.to_string()),
     ])
 }
 
@@ -86,12 +100,25 @@ impl GetArgs {
         let name = printable(&key.to_string());
         let subject = if self.more_keys.is_empty() { String::new() } else { format!("{name}: ") };
         let context = found.context.as_ref().map_or("", Context::as_str);
+        // Advice that omitted these would write to another table, or replace the whole document.
+        let mut place = String::new();
+        if self.target.table.table != DEFAULT_TABLE
+            || self.target.table.keyspace.as_deref() != Some(DEFAULT_KEYSPACE)
+        {
+            place += &format!(" --table {}", self.target.table);
+        }
+        if self.member.pointer.is_some() {
+            place += " --member POINTER";
+        }
         if found.is_absent() {
-            errln!("no such key: {name}");
+            match &self.member.pointer {
+                Some(pointer) => errln!("no member {} in {name}", printable(pointer)),
+                None => errln!("no such key: {name}"),
+            }
         }
         if found.has_siblings() {
             errln!("{subject}{} concurrent values; to replace them all:", found.values.len());
-            errln!("  dunlin put KEY VALUE --context {context}");
+            errln!("  dunlin put KEY VALUE{place} --context {context}");
         }
         if found.has_concurrent_deletion {
             errln!(
@@ -130,7 +157,8 @@ fn print_raw(siblings: &[CqlRow]) -> anyhow::Result<()> {
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Examples: dunlin get alice bob\n          dunlin get photo --table blobs --raw > photo.jpg\n          dunlin get -- --strange-key\n\
+    mut_arg("table", default_for_member),
+    after_help = "Examples: dunlin get alice bob\n          dunlin get photo --table blobs --raw > photo.jpg\n          dunlin get alice --member /cart/milk\n          dunlin get -- --strange-key\n\
     Exit status 1 when a key does not exist, and 2 on any failure. Concurrent values are printed one per line.\n\
     --format json gives {\"key\", \"values\", \"context\", \"ttls\", \"concurrent_deletion\"} for each key. \
     An absent key has a context too: a write with it keeps concurrent writes as siblings."
@@ -143,6 +171,8 @@ pub struct GetArgs {
     /// Further keys; each line then starts with its key and a tab
     #[arg(value_name = "KEYS", allow_negative_numbers = true)]
     more_keys: Vec<String>,
+    #[command(flatten)]
+    member: MemberArgs,
     /// Print the value of one key byte for byte, without a line break; fails if it has concurrent values
     #[arg(long, conflicts_with_all = ["format", "more_keys", "ttl"])]
     raw: bool,

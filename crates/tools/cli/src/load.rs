@@ -275,9 +275,6 @@ async fn start_encoding(
 fn schema_of(table: &TableDef) -> TableSchema {
     let column =
         |def: &ColumnDef| ColumnSchema { name: def.name.as_str().into(), ty: def.ty.clone(), kind: def.kind };
-    TableSchema {
-        name: TableName { keyspace: Some(table.keyspace.clone()), table: table.name.clone() },
-        columns: table.columns().iter().map(column).collect(),
-        conflicts: table.conflicts,
-    }
+    let name = TableName { keyspace: Some(table.keyspace.clone()), table: table.name.clone() };
+    TableSchema::new(name, table.columns().iter().map(column).collect(), table.conflicts)
 }

@@ -11,7 +11,9 @@ mod backup;
 mod bench;
 mod certs;
 mod copy;
+mod document;
 mod get;
+mod increment;
 mod load;
 mod local;
 mod lock;
@@ -71,6 +73,8 @@ fn main() -> ExitCode {
         }
         DunlinCommand::Get(args) => run_client(get::run(args)),
         DunlinCommand::Put(args) => run_client(oneshot::put(args)),
+        DunlinCommand::Patch(args) => run_client(oneshot::patch(args)),
+        DunlinCommand::Increment(args) => run_client(increment::run(args)),
         DunlinCommand::Delete(args) => run_client(oneshot::delete(args)),
         DunlinCommand::Renew(args) => run_client(oneshot::renew(args)),
         DunlinCommand::Scan(args) => run_client(scan::run(args)),
@@ -100,10 +104,14 @@ fn main() -> ExitCode {
 /// Returns the message for `--port`, for help in place of a value, and for an unknown subcommand that `nodetool` has, such as `status`.
 fn advice(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
     // A script whose value happens to be `--help` must not take it for stored.
-    if error.kind() == ErrorKind::DisplayHelp && arguments.len() > 3 && arguments[1] == "put" {
-        let message = "nothing was stored: put -- before a key or value that looks like an option, or run \
-                       `dunlin put --help` without other arguments";
-        return Some(message.to_owned());
+    let write =
+        arguments.get(1).filter(|name| ["put", "patch", "increment"].iter().any(|write| name == write));
+    if let Some(name) = write.filter(|_| error.kind() == ErrorKind::DisplayHelp && arguments.len() > 3) {
+        return Some(format!(
+            "nothing was stored: put -- before a key or value that looks like an option, or run \
+             `dunlin {} --help` without other arguments",
+            name.display()
+        ));
     }
     // A key or value may start with a hyphen, so the error may be about that, or the argument after it.
     let mut options = arguments.iter().filter_map(|one| one.to_str()).take_while(|one| *one != "--");
@@ -173,6 +181,10 @@ enum DunlinCommand {
     Get(get::GetArgs),
     /// Write one key
     Put(oneshot::PutArgs),
+    /// Add, change or remove members of a JSON document
+    Patch(oneshot::PatchArgs),
+    /// Add to a counter
+    Increment(increment::IncrementArgs),
     /// Delete one key
     Delete(oneshot::DeleteArgs),
     /// Give one key a new time to live, without sending its value
@@ -230,6 +242,8 @@ impl DunlinCommand {
             DunlinCommand::Local(args) => args.format,
             DunlinCommand::Get(args) => args.format,
             DunlinCommand::Put(args) => args.format,
+            DunlinCommand::Patch(args) => args.format,
+            DunlinCommand::Increment(args) => args.format,
             DunlinCommand::Delete(args) => args.format,
             DunlinCommand::Renew(args) => args.format,
             DunlinCommand::Scan(args) => args.format,

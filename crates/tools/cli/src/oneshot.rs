@@ -1,15 +1,17 @@
-//! `dunlin put|delete|renew`: subcommands that write one key, and the formats that they share with `get` and `scan`.
+//! `dunlin put|patch|delete|renew`: subcommands that write one key, and the formats that they share with `get` and `scan`.
 
+use crate::document::{DOCUMENTS_TABLE, MemberArgs, default_for_member};
 use crate::output::{self, members, object};
 use crate::table_client::{TableClient, TargetArgs, print_warnings};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use dunlin_client::call::{ConditionalCall, ConditionalOutcome, WriteKeyCall};
-use dunlin_client::{ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue};
+use dunlin_client::{ClientError, ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue, WriteReceipt};
 use dunlin_cql::system::DEFAULT_BLOB_TABLE;
 use dunlin_terminal::{Format, errln, outln, printable};
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use serde_json::Value;
+use std::fmt::Display;
 use std::io::{IsTerminal, Read};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -23,9 +25,23 @@ impl TableClient {
     }
 
     async fn write(&self, write: WriteKeyCall<'_>, key: &CqlKey, format: Format) -> anyhow::Result<ExitCode> {
+        let written = self.send(write).await.map_err(|error| self.explain_error(error, true))?;
+        self.report(&written, key, format)
+    }
+
+    /// Sends a write within the subcommand's deadline.
+    pub(crate) async fn send(&self, write: WriteKeyCall<'_>) -> Result<WriteReceipt, ClientError> {
         let write = if self.is_strict { write.strict() } else { write };
-        let written =
-            write.timeout(self.remaining()).await.map_err(|error| self.explain_error(error, true))?;
+        write.timeout(self.remaining()).await
+    }
+
+    /// Prints the result of a write.
+    pub(crate) fn report(
+        &self,
+        written: &WriteReceipt,
+        key: &CqlKey,
+        format: Format,
+    ) -> anyhow::Result<ExitCode> {
         if format == Format::Json {
             let context = written.context.as_ref().map(Context::as_str);
             print_json([
@@ -63,7 +79,7 @@ impl TableClient {
     }
 }
 
-pub(crate) fn print_json<const N: usize>(members: [(&str, Value); N]) -> anyhow::Result<()> {
+pub(crate) fn print_json<const N: usize>(members: [(&str, impl Display); N]) -> anyhow::Result<()> {
     outln!("{}", object(members.into_iter()).trim_end())?;
     Ok(())
 }
@@ -108,17 +124,19 @@ pub(crate) fn expiry_note(ttl: Option<Duration>) -> String {
 /// Fails if the value cannot be read, the key or value does not fit its column, or the write fails.
 pub async fn put(args: PutArgs) -> anyhow::Result<ExitCode> {
     // Read the value before the deadline starts, so that time spent typing it does not count.
-    let bytes = match args.value.as_str() {
-        _ if !args.file => None,
-        "-" => Some(read_value(std::io::stdin(), "standard input")?),
-        path => {
-            let file = std::fs::File::open(path).with_context(|| format!("cannot open {path}"))?;
-            Some(read_value(file, path)?)
-        }
-    };
+    let bytes = args.file.then(|| read_file(&args.value)).transpose()?;
 
     let table = TableClient::open(&args.target).await?;
     let key = table.parse_key(&args.key)?;
+    let schema = &table.schema;
+    ensure!(
+        !schema.has_counters(),
+        "a counter cannot be set: use `dunlin increment`, after `dunlin delete` to start from 0"
+    );
+    ensure!(
+        !schema.has_documents || args.if_value.is_none(),
+        "--if-value does not apply to documents: use --if-context with the context of a `dunlin get --format json`"
+    );
     let ColumnSchema { name, ty, .. } = table.schema.only_value_column()?;
     let value = match (bytes, ty) {
         (None, _) => CqlValue::from_text(ty, &args.value)?,
@@ -130,22 +148,66 @@ pub async fn put(args: PutArgs) -> anyhow::Result<ExitCode> {
         (Some(bytes), _) => CqlValue::from_text(ty, String::from_utf8_lossy(&bytes).trim())?,
     };
 
-    let mut write = table.client.put(&args.target.table, &key, value);
-    if let Some(context) = &args.context {
-        write = write.context(Context::new(context));
-    }
-    if let Some(ttl) = args.ttl {
-        write = write.ttl(ttl);
-    }
+    let write = table.client.put(&args.target.table, &key, value);
+    let write = with_options(write, &args.member, args.context.as_deref(), args.ttl);
 
     let conditional = match (&args.if_value, &args.if_context) {
         (Some(expected), _) => write.if_equal(name, CqlValue::from_text(ty, expected)?),
         (_, Some(context)) => write.if_context(Context::new(context)),
+        _ if args.if_absent && schema.has_documents => write.if_not_exists(),
         // `IF NOT EXISTS` would fail on a row that has outlived its value, which `get` reports as missing.
         _ if args.if_absent => write.if_equal(name, CqlValue::Null),
         _ => return table.write(write, &key, args.format).await,
     };
     table.write_if(conditional, &key, args.format).await
+}
+
+/// Applies a JSON merge patch to a document.
+///
+/// # Errors
+///
+/// Fails if the patch cannot be read or is invalid, the table holds no documents, or the write fails.
+pub async fn patch(args: PatchArgs) -> anyhow::Result<ExitCode> {
+    let json = if args.file {
+        String::from_utf8(read_file(&args.json)?).context("the patch is not UTF-8")?
+    } else {
+        args.json
+    };
+
+    let table = TableClient::open(&args.target).await?;
+    let key = table.parse_key(&args.key)?;
+    let write = table.client.patch(&args.target.table, &key, json);
+    let write = with_options(write, &args.member, args.context.as_deref(), args.ttl);
+    match &args.if_context {
+        Some(context) => table.write_if(write.if_context(Context::new(context)), &key, args.format).await,
+        None => table.write(write, &key, args.format).await,
+    }
+}
+
+fn with_options<'a>(
+    mut write: WriteKeyCall<'a>,
+    member: &MemberArgs,
+    context: Option<&str>,
+    ttl: Option<Duration>,
+) -> WriteKeyCall<'a> {
+    if let Some(pointer) = &member.pointer {
+        write = write.member(pointer);
+    }
+    if let Some(context) = context {
+        write = write.context(Context::new(context));
+    }
+    if let Some(ttl) = ttl {
+        write = write.ttl(ttl);
+    }
+    write
+}
+
+/// Reads a value from a file, or for `-` from standard input.
+fn read_file(path: &str) -> anyhow::Result<Vec<u8>> {
+    match path {
+        "-" => read_value(std::io::stdin(), "standard input"),
+        _ => read_value(std::fs::File::open(path).with_context(|| format!("cannot open {path}"))?, path),
+    }
 }
 
 /// Reads a value from `source`; fails if it exceeds the maximum value size of any node.
@@ -165,10 +227,8 @@ fn read_value(source: impl Read, name: &str) -> anyhow::Result<Vec<u8>> {
 pub async fn delete(args: DeleteArgs) -> anyhow::Result<ExitCode> {
     let table = TableClient::open(&args.target).await?;
     let key = table.parse_key(&args.key)?;
-    let mut write = table.client.delete(&args.target.table, &key);
-    if let Some(context) = &args.context {
-        write = write.context(Context::new(context));
-    }
+    let write = table.client.delete(&args.target.table, &key);
+    let write = with_options(write, &args.member, args.context.as_deref(), None);
     match &args.if_context {
         Some(context) => table.write_if(write.if_context(Context::new(context)), &key, args.format).await,
         None => table.write(write, &key, args.format).await,
@@ -183,6 +243,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<ExitCode> {
 pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
     let table = TableClient::open(&args.target).await?;
     let key = table.parse_key(&args.key)?;
+    ensure!(!table.schema.has_counters(), "counters do not expire: remove one with `dunlin delete`");
     table.write_if(table.client.renew(&args.target.table, &key, args.ttl), &key, args.format).await
 }
 
@@ -198,7 +259,8 @@ pub(crate) fn key_argument(key: &str) -> Result<String, &'static str> {
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Examples: dunlin put alice '3 apples' --consistency ALL\n          dunlin put photo --file photo.jpg --table blobs\n          date | dunlin put now --file -\n\
+    mut_arg("table", default_for_member),
+    after_help = "Examples: dunlin put alice '3 apples' --consistency ALL\n          dunlin put photo --file photo.jpg --table blobs\n          date | dunlin put now --file -\n          dunlin put alice 2 --member /cart/milk\n\
     A value from a file or standard input is stored byte for byte; surrounding whitespace is trimmed unless the column is text or blob.\n\
     --format json gives {\"key\", \"applied\", \"context\"}; the context can be passed to the next write of this key."
 )]
@@ -220,7 +282,7 @@ pub struct PutArgs {
     #[arg(long)]
     pub context: Option<String>,
     /// Write only if the key does not exist, and otherwise exit with status 3; linearizable
-    #[arg(long, conflicts_with_all = ["context", "if_value"])]
+    #[arg(long, conflicts_with_all = ["context", "if_value", "member"])]
     pub if_absent: bool,
     /// Write only if this is the key's only value, and otherwise exit with status 3; linearizable
     #[arg(long, value_name = "EXPECTED", allow_hyphen_values = true, conflicts_with = "context")]
@@ -229,6 +291,8 @@ pub struct PutArgs {
     /// linearizable
     #[arg(long, value_name = "CONTEXT", conflicts_with_all = ["context", "if_absent", "if_value"])]
     pub if_context: Option<String>,
+    #[command(flatten)]
+    pub member: MemberArgs,
     /// Time to live in seconds; 0 disables expiry, overriding the table's default
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     pub ttl: Option<Duration>,
@@ -241,12 +305,51 @@ pub struct PutArgs {
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Example: dunlin delete alice\n--format json gives {\"key\", \"applied\", \"context\"}. Deleting a key that does not exist is not an error."
+    mut_arg("table", |table| table.default_value(DOCUMENTS_TABLE)),
+    after_help = "Examples: dunlin patch alice '{\"cart\": {\"milk\": 2, \"tea\": null}}'\n          dunlin get alice --table docs\n\
+    Objects are merged, null removes a member, and anything else replaces it. Concurrent changes of different members all stay.\n\
+    --format json gives {\"key\", \"applied\", \"context\"}."
+)]
+pub struct PatchArgs {
+    /// The key; for a primary key of several columns, their values separated by colons
+    #[arg(allow_hyphen_values = true, value_parser = key_argument)]
+    pub key: String,
+    /// The JSON merge patch (RFC 7396)
+    #[arg(allow_negative_numbers = true)]
+    pub json: String,
+    /// Take JSON for the name of a file that has the patch; - is standard input
+    #[arg(long)]
+    pub file: bool,
+    #[command(flatten)]
+    pub member: MemberArgs,
+    /// Causal context from an earlier read or write; only the versions it covers are superseded
+    #[arg(long)]
+    pub context: Option<String>,
+    /// Write only if the document is unchanged since the `get` that gave this context, and otherwise exit with status 3;
+    /// linearizable
+    #[arg(long, value_name = "CONTEXT", conflicts_with = "context")]
+    pub if_context: Option<String>,
+    /// Time to live in seconds of the members that the patch writes; 0 disables expiry, overriding the table's default
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
+    pub ttl: Option<Duration>,
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Text)]
+    pub format: Format,
+    #[command(flatten)]
+    pub target: TargetArgs,
+}
+
+#[derive(Args, Debug)]
+#[command(
+    mut_arg("table", default_for_member),
+    after_help = "Examples: dunlin delete alice\n          dunlin delete alice --member /cart/tea\n--format json gives {\"key\", \"applied\", \"context\"}. Deleting a key that does not exist is not an error."
 )]
 pub struct DeleteArgs {
     /// The key; for a primary key of several columns, their values separated by colons
     #[arg(allow_hyphen_values = true, value_parser = key_argument)]
     pub key: String,
+    #[command(flatten)]
+    pub member: MemberArgs,
     /// Causal context from an earlier read or write; only the versions it covers are deleted
     #[arg(long)]
     pub context: Option<String>,

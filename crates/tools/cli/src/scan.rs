@@ -1,7 +1,7 @@
 //! `dunlin scan`: lists the rows of a table or partition.
 
 use crate::oneshot::{expiry_note, tsv_line, ttl_cell, values_of};
-use crate::output::{members, object};
+use crate::output::{document, members, object};
 use crate::table_client::{TableClient, TargetArgs, print_warnings};
 use anyhow::{Context as _, ensure};
 use clap::Args;
@@ -123,8 +123,13 @@ impl ScanArgs {
             Format::Json => {
                 // COPY has the same name for it, whereas a column may be called `ttl`.
                 let name = format!("ttl({})", schema.columns[0].name);
-                let ttl = row.ttl.map(|ttl| (name.as_str(), ttl.as_secs().into()));
-                object(members(&schema.columns, values).chain(ttl))
+                let ttl = row.ttl.map(|ttl| (name.as_str(), ttl.as_secs().to_string()));
+                let cells = members(&schema.columns, values).map(|(name, value)| (name, value.to_string()));
+                let mut cells = Vec::from_iter(cells);
+                if let Some(((_, cell), json)) = cells.last_mut().zip(document(schema, &row.value)) {
+                    *cell = json;
+                }
+                object(cells.into_iter().chain(ttl))
             }
         }
     }

@@ -11,6 +11,7 @@ use crate::schema::TableSchema;
 use crate::value::CqlValue;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::term::Operator;
+use std::fmt::Display;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +44,7 @@ use std::time::Duration;
 ///
 /// Conditional writes and counter increments get a request id also in [`Client::execute`]
 /// ([`crate::ExactlyOnceStatement`]), and are never applied twice. Their retries end after [`crate::RETRY_WINDOW`].
+/// An increment in a `siblings` table is retried only if it was certainly not applied: see [`Client::increment`].
 ///
 /// **Data centres.** A call at a local level goes only to nodes in the data centre of the first contact node, or of the
 /// next one if that cannot be reached at the first such call.
@@ -136,6 +138,33 @@ impl Client {
         UpdateCall::new(&self.dispatch, table, key.into(), merge)
     }
 
+    /// Applies a JSON merge patch (RFC 7396) to a document, and creates that if it is missing: objects are merged, `null`
+    /// removes a member, and anything else replaces it. Concurrent changes of different members all stay. `json` is a
+    /// text, or a value that displays as JSON.
+    ///
+    /// The other calls read and write a document as JSON text, or one [member](WriteKeyCall::member) of it.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use dunlin_client::TableName;
+    /// # dunlin_tests::doctest::with_client(async |client, _| {
+    /// let docs: TableName = "dunlin.docs".parse()?;
+    /// client.patch(&docs, "alice", r#"{"cart": {"milk": 1, "tea": 1}}"#).await?;
+    /// client.put(&docs, "alice", "2").member("/cart/milk").await?;
+    /// client.delete(&docs, "alice").member("/cart/tea").await?;
+    /// assert_eq!(client.get(&docs, "alice").member("/cart").await?.values, [r#"{"milk":2}"#]);
+    /// # Ok(()) });
+    /// ```
+    pub fn patch<'a>(
+        &'a self,
+        table: &'a TableName,
+        key: impl Into<CqlKey>,
+        json: impl Display,
+    ) -> WriteKeyCall<'a> {
+        WriteKeyCall::new(&self.dispatch, table, key.into(), KeyChange::Patch(json.to_string()))
+    }
+
     /// Gives all values of a key a new time to live, without sending them. Zero removes the expiry. It is a
     /// conditional write, which is not applied if the key does not exist.
     pub fn renew<'a>(
@@ -216,15 +245,18 @@ impl Client {
     /// Adds `amount`, which may be negative, to a counter. If the call succeeds, it has counted exactly once. With a
     /// condition, it adds to a column of any other numeric type.
     ///
+    /// In a `siblings` table, such as `dunlin.counts`, an attempt that [may have been applied](ClientError::maybe_applied)
+    /// ends the call, because a retry across a partition would count twice. To retry anyway, repeat the call with the
+    /// same [request id](WriteKeyCall::request). It then counts once if it reaches a replica that remembers the first.
+    ///
     /// # Examples
     ///
     /// ```
     /// # use dunlin_client::TableName;
     /// # dunlin_tests::doctest::with_client(async |client, _| {
-    /// client.execute("CREATE TABLE dunlin.views (page text PRIMARY KEY, n counter)").await?;
-    /// let views: TableName = "dunlin.views".parse()?;
-    /// client.increment(&views, "home", "n", 3).await?;
-    /// assert_eq!(client.get(&views, "home").await?.values[0].as_i64(), Some(3));
+    /// let counts: TableName = "dunlin.counts".parse()?;
+    /// client.increment(&counts, "views", "value", 3).await?;
+    /// assert_eq!(client.get(&counts, "views").await?.values[0].as_i64(), Some(3));
     /// # Ok(()) });
     /// ```
     pub fn increment<'a>(
@@ -400,9 +432,6 @@ impl Client {
     ///
     /// Fails if the table does not exist, has unsupported column types, or cannot be looked up on any node.
     pub async fn schema(&self, table: &TableName) -> Result<Arc<TableSchema>, ClientError> {
-        match self.dispatch.schemas.get(table) {
-            Some(schema) => Ok(schema),
-            None => self.dispatch.fetch_schema(table, self.dispatch.deadline(None)).await,
-        }
+        self.dispatch.schema(table, self.dispatch.deadline(None)).await
     }
 }

@@ -242,6 +242,7 @@ impl Dispatch {
             ClientError::Failed(failure) => failure.is_invalid(),
             ClientError::NoColumn { .. }
             | ClientError::NotSingleValue { .. }
+            | ClientError::NoDocuments { .. }
             | ClientError::KeyLength { .. }
             | ClientError::Type(_) => true,
             _ => false,
@@ -258,6 +259,18 @@ impl Dispatch {
         // Safe even if not idempotent: a write was either never sent or rejected as invalid.
         let reply = self.run(text(statement(&fresh)?), idempotence(&fresh), is_local, deadline).await?;
         decode(reply, &fresh)
+    }
+
+    /// Returns a table's schema from the cache, or else from the cluster.
+    pub(crate) async fn schema(
+        self: &Arc<Self>,
+        table: &TableName,
+        deadline: CallDeadline,
+    ) -> Result<Arc<TableSchema>, ClientError> {
+        match self.schemas.get(table) {
+            Some(schema) => Ok(schema),
+            None => self.fetch_schema(table, deadline).await,
+        }
     }
 
     /// Fetches a table's current schema from the cluster and caches it.

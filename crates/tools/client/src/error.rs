@@ -2,6 +2,9 @@
 
 use crate::reply::ErrorReply;
 use crate::statement::StatementTextError;
+use dunlin_cql::system::{
+    DEFAULT_BLOB_TABLE, DEFAULT_COUNTER_TABLE, DEFAULT_DOCUMENT_TABLE, DEFAULT_KEYSPACE, DEFAULT_TABLE,
+};
 use dunlin_cql::value::TypeError;
 
 /// An error from a client call or connection.
@@ -84,7 +87,7 @@ pub enum ClientError {
     #[error(transparent)]
     Statement(#[from] StatementTextError),
     /// The table does not exist, or has column types that this client does not support.
-    #[error("table {table} does not exist")]
+    #[error("table {table} does not exist{}", creation_advice(table))]
     NoTable {
         /// Name of the table.
         table: String,
@@ -124,6 +127,17 @@ pub enum ClientError {
         /// Name of the table.
         table: String,
     },
+    /// A patch or a member was given for a table without documents. Nothing was sent.
+    #[error(
+        "table {table} holds no documents, so its values have no members: use a table such as dunlin.docs"
+    )]
+    NoDocuments {
+        /// Name of the table.
+        table: String,
+    },
+    /// A member was given for a write other than a put, a patch or a deletion. Nothing was sent.
+    #[error("only put, patch and delete take a member")]
+    MisplacedMember,
     /// A key or value does not match its column's type. Either the caller supplied it, and nothing was sent,
     /// or a node returned it.
     #[error(transparent)]
@@ -155,6 +169,13 @@ impl ClientError {
             _ => false,
         }
     }
+}
+
+/// Says how to get a missing table, if it is one that a new cluster has.
+fn creation_advice(table: &str) -> &'static str {
+    let name = table.strip_prefix(DEFAULT_KEYSPACE).and_then(|rest| rest.strip_prefix('.')).unwrap_or(table);
+    let defaults = [DEFAULT_TABLE, DEFAULT_BLOB_TABLE, DEFAULT_DOCUMENT_TABLE, DEFAULT_COUNTER_TABLE];
+    if defaults.contains(&name) { ": run `dunlin create-tables`" } else { "" }
 }
 
 fn no_response_message(addr: &str, source: &std::io::Error, changes: bool) -> String {

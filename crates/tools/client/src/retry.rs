@@ -3,6 +3,7 @@
 
 use crate::error::ClientError;
 use dunlin_cql::limits::TIMEOUT_MAX;
+use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::statement::{Bindable, ColumnUpdate, UsingOptions, WriteAction, WriteStatement};
 use dunlin_cql::syntax::term::Term;
 use dunlin_cql::{Literal, Statement};
@@ -109,7 +110,8 @@ impl DualStopwatch {
 }
 
 /// A conditional statement or counter update with a request id. However often it is sent within
-/// [`RETRY_WINDOW`], it is evaluated once and has the same result.
+/// [`RETRY_WINDOW`], it is evaluated once and has the same result, unless one of its [`Self::counter_tables`]
+/// [has available counters](crate::TableSchema::has_available_counters).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExactlyOnceStatement {
     /// The statement with `USING REQUEST`, terminated by `;` and a newline.
@@ -119,6 +121,8 @@ pub struct ExactlyOnceStatement {
     /// Whether the statement names a local consistency level. At such a level, which may also be the session's, only
     /// the data centre of the first attempt recognises a retry.
     pub is_local: bool,
+    /// The tables that the statement changes without a condition, each once. They have counters if it is valid.
+    pub counter_tables: Vec<TableName>,
 }
 
 impl ExactlyOnceStatement {
@@ -127,6 +131,15 @@ impl ExactlyOnceStatement {
     ///
     /// Nodes reject the id as INVALID if the key has a function such as `uuid()`.
     pub fn of(mut statement: Statement) -> Option<ExactlyOnceStatement> {
+        let mut counter_tables = Vec::new();
+        if statement.writes().iter().all(|write| write.condition.is_none()) {
+            for WriteStatement { table, .. } in statement.writes() {
+                if !counter_tables.contains(table) {
+                    counter_tables.push(table.clone());
+                }
+            }
+        }
+
         let (using, members) = match &mut statement {
             Statement::Write(write) if uses_paxos(write) => (&mut write.using, &[][..]),
             Statement::Batch { kind, using, writes }
@@ -142,9 +155,12 @@ impl ExactlyOnceStatement {
         let is_local = is_local(using, None) || members.iter().any(|write| is_local(&write.using, None));
         // A version 7 UUID starts with the time, so replicas store new ids next to each other.
         match *using.request.get_or_insert_with(|| Bindable::Given(Uuid::now_v7())) {
-            Bindable::Given(request) => {
-                Some(ExactlyOnceStatement { text: format!("{statement};\n"), request, is_local })
-            }
+            Bindable::Given(request) => Some(ExactlyOnceStatement {
+                text: format!("{statement};\n"),
+                request,
+                is_local,
+                counter_tables,
+            }),
             Bindable::Marker(_) => None,
         }
     }

@@ -4,7 +4,7 @@ use crate::error::ClientError;
 use crate::reply::StatementReply;
 use dunlin_cql::Literal;
 use dunlin_cql::syntax::name::{Quoted, TableName};
-use dunlin_cql::system::DEFAULT_KEYSPACE;
+use dunlin_cql::system::{DEFAULT_KEYSPACE, DOCUMENT_COLUMN, MEMBERS_COLUMN};
 use dunlin_cql::text::column_list;
 use dunlin_types::ConflictMode;
 use dunlin_types::schema::{ColumnKind, ColumnType};
@@ -20,6 +20,8 @@ pub struct TableSchema {
     pub columns: Vec<ColumnSchema>,
     /// Whether concurrent writes are kept as siblings.
     pub conflicts: ConflictMode,
+    /// Whether the table holds documents. Its only value column is then `document`, which has JSON as text.
+    pub has_documents: bool,
 }
 
 /// A column of a table. [`fmt::Display`] formats its name, quoted as needed for a statement.
@@ -39,7 +41,41 @@ impl fmt::Display for ColumnSchema {
     }
 }
 
+impl ColumnSchema {
+    /// Returns the column in which a table of documents stores their members, by path.
+    pub fn members() -> ColumnSchema {
+        let ty = ColumnType::map(ColumnType::Text, ColumnType::Text);
+        ColumnSchema { name: MEMBERS_COLUMN.into(), ty, kind: ColumnKind::Regular }
+    }
+}
+
 impl TableSchema {
+    /// Returns the schema of a table that was created with these columns. It has those of `SELECT *`, which differ in a
+    /// table of documents.
+    pub fn new(name: TableName, columns: Vec<ColumnSchema>, conflicts: ConflictMode) -> TableSchema {
+        let mut schema = TableSchema { name, columns, conflicts, has_documents: false };
+        let key_length = schema.partition_key().len();
+        if conflicts == ConflictMode::Siblings && schema.columns[key_length..] == [ColumnSchema::members()] {
+            schema.has_documents = true;
+            schema.columns[key_length] = ColumnSchema {
+                name: DOCUMENT_COLUMN.into(),
+                ty: ColumnType::Text,
+                kind: ColumnKind::Regular,
+            };
+        }
+        schema
+    }
+
+    /// Returns the schema with the columns that the table stores: [`ColumnSchema::members`] in place of `document`.
+    #[must_use]
+    pub fn stored(mut self) -> TableSchema {
+        if std::mem::take(&mut self.has_documents) {
+            self.columns.pop();
+            self.columns.push(ColumnSchema::members());
+        }
+        self
+    }
+
     /// Returns the statement that lists the tables with this name in all keyspaces.
     pub fn query(table: &TableName) -> String {
         let name = Literal::Text(table.table.clone());
@@ -56,11 +92,8 @@ impl TableSchema {
                 columns.map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind }).collect();
             let (keyspace, table) = (cell("keyspace_name")?.to_owned(), cell("table_name")?.to_owned());
             let lww = ConflictMode::LastWriteWins;
-            Some(TableSchema {
-                name: TableName { keyspace: Some(keyspace), table },
-                columns,
-                conflicts: if cell("conflicts") == Some(lww.name()) { lww } else { ConflictMode::Siblings },
-            })
+            let conflicts = if cell("conflicts") == Some(lww.name()) { lww } else { ConflictMode::Siblings };
+            Some(TableSchema::new(TableName { keyspace: Some(keyspace), table }, columns, conflicts))
         })
     }
 
@@ -98,6 +131,12 @@ impl TableSchema {
         self.columns.last().is_some_and(|column| column.ty == ColumnType::Counter)
     }
 
+    /// Returns whether the table has counters that need no majority. An increment of those may count twice if it is
+    /// sent again, even with its request id.
+    pub fn has_available_counters(&self) -> bool {
+        self.has_counters() && self.conflicts == ConflictMode::Siblings
+    }
+
     /// Returns the only static or regular column.
     ///
     /// # Errors
@@ -114,7 +153,17 @@ impl TableSchema {
     /// columns of a row share one context.
     pub fn context_column(&self) -> Option<&ColumnSchema> {
         let regular = self.columns.iter().find(|column| column.kind == ColumnKind::Regular);
-        regular.or(self.columns.first()).filter(|_| self.conflicts == ConflictMode::Siblings)
+        let has_contexts = self.conflicts == ConflictMode::Siblings && !self.has_counters();
+        regular.or(self.columns.first()).filter(|_| has_contexts)
+    }
+
+    /// Returns the term for the member of a document at a JSON pointer, or without one for the whole document.
+    pub(crate) fn document_term(&self, pointer: Option<&str>) -> Result<String, ClientError> {
+        match pointer {
+            _ if !self.has_documents => Err(ClientError::NoDocuments { table: self.name.to_string() }),
+            Some(pointer) => Ok(format!("{DOCUMENT_COLUMN}[{}]", Literal::Text(pointer.to_owned()))),
+            None => Ok(DOCUMENT_COLUMN.to_owned()),
+        }
     }
 
     /// Returns the static or regular column with this name.

@@ -46,6 +46,7 @@ pub async fn prepare(plan: &BenchPlan) -> anyhow::Result<()> {
     let ([key], [value]) = (schema.primary_key(), schema.value_columns()) else {
         anyhow::bail!("the benchmark needs one key column and one value column, unlike {table}");
     };
+    ensure!(!schema.has_documents, "the benchmark writes texts, but {table} holds documents");
     ensure!(
         key.ty == ColumnType::Text && value.ty == ColumnType::Text,
         "the benchmark needs text keys and values, but {table} maps {} to {}",

@@ -51,7 +51,8 @@ pub async fn load<R: AsyncRead + Unpin>(
     for number in 0..SENDERS {
         let (queue, receiver) = mpsc::unbounded_channel();
         queues.push(queue);
-        senders.push(RowSender::new(number, cluster.fork(number), receiver, copy_progress).run());
+        let may_resend = !schema.has_available_counters();
+        senders.push(RowSender::new(number, cluster.fork(number), receiver, may_resend, copy_progress).run());
     }
 
     let position = Cell::new(0);

@@ -39,7 +39,7 @@ impl<'m> ExportLosses<'m> {
         let mut probes =
             Vec::from_iter(missing_context(statics).filter(|_| schema.conflicts == ConflictMode::Siblings));
         let first_ttl = fields.len() + probes.len();
-        let ttl_of = |column: &ColumnSchema| CopyColumn::Ttl(column.name.to_string());
+        let ttl_of = |column: &ColumnSchema| mapping.stored(&CopyColumn::Ttl(column.name.to_string()));
         let mut row_ttl = None;
         if !schema.has_counters() {
             let ttls = statics.schemas().chain(regulars.schemas()).map(ttl_of);
@@ -112,6 +112,9 @@ impl<'m> ExportLosses<'m> {
 
     /// Counts a row if the file's columns do not keep when it or one of its values expires.
     fn count_lost_ttls(&mut self, row: &ExportedRow) {
+        if self.expires_as_one_document(row) {
+            return;
+        }
         let mut probed = self.first_ttl..self.row_ttl.unwrap_or(row.len());
         let loses_value_ttl = probed.any(|at| ttls(row, at).next().is_some());
         let own_ttl = self.row_ttl.and_then(|at| ttls(row, at).next());
@@ -123,6 +126,15 @@ impl<'m> ExportLosses<'m> {
         } else if outlives {
             self.permanent_rows += 1;
         }
+    }
+
+    /// Returns whether a row is a document whose members all have the TTL that the file has for the row.
+    fn expires_as_one_document(&self, row: &ExportedRow) -> bool {
+        let Mapping { schema, regulars, .. } = self.mapping;
+        let exported = regulars.ttls.first().or(regulars.row_ttl.as_ref());
+        let Some((at, _)) = exported.filter(|_| schema.has_documents) else { return false };
+        let members = cell(row, self.first_ttl).unwrap_or_default().trim_matches(['[', ']']);
+        members.split(',').all(|ttl| Some(ttl.trim()) == cell(row, *at))
     }
 
     /// Returns whether a row with this TTL outlives its regular values, the longest TTL of which an import gives it.
@@ -139,12 +151,13 @@ impl<'m> ExportLosses<'m> {
 
     /// Returns the start of the COPY statement that keeps all siblings.
     pub fn form_with_contexts(&self) -> String {
-        self.form([&self.mapping.statics, &self.mapping.regulars].into_iter().filter_map(missing_context))
+        let contexts =
+            [&self.mapping.statics, &self.mapping.regulars].into_iter().filter_map(missing_context);
+        self.form(self.mapping.fields.iter().cloned().chain(contexts))
     }
 
-    fn form(&self, more: impl Iterator<Item = CopyColumn>) -> String {
-        let Mapping { schema, fields, .. } = self.mapping;
-        format!("COPY {} ({}) TO ...", schema.name, listed(fields.iter().cloned().chain(more)))
+    fn form(&self, fields: impl Iterator<Item = CopyColumn>) -> String {
+        format!("COPY {} ({}) TO ...", self.mapping.schema.name, listed(fields))
     }
 
     /// Returns what the user should know about the finished export.
@@ -152,7 +165,9 @@ impl<'m> ExportLosses<'m> {
         let mut warnings = Vec::new();
         let needed = self.probes.len() - usize::from(self.row_ttl.is_some() && !self.needs_row_ttl);
         let ttls = self.probes[..needed].iter().filter(|probe| matches!(probe, CopyColumn::Ttl(_)));
-        let form = self.form(ttls.cloned());
+        // Only the stored members of a document can each have their own TTL.
+        let fields = self.mapping.fields.iter().map(|field| self.mapping.stored(field));
+        let form = self.form(fields.filter(|field| !self.probes.contains(field)).chain(ttls.cloned()));
         if self.expiring_rows > 0 {
             let rows = format_count(self.expiring_rows, "row");
             warnings.push(format!(

@@ -79,6 +79,9 @@ impl Mapping {
     pub fn of_file(schema: &TableSchema, cells: Vec<Option<CopyColumn>>) -> anyhow::Result<Mapping> {
         let (fields, unnamed, key, statics, regulars) = Default::default();
         let width = cells.len();
+        let has_members =
+            cells.iter().flatten().any(|field| *field.column() == *ColumnSchema::members().name);
+        let schema = &if has_members { schema.clone().stored() } else { schema.clone() };
         let mut mapping = Mapping {
             schema: schema.clone(),
             fields,
@@ -138,6 +141,16 @@ impl Mapping {
             }
             _ => field.to_string(),
         }
+    }
+
+    /// Returns a column of the file with the members of a document in place of the column `document`.
+    pub fn stored(&self, field: &CopyColumn) -> CopyColumn {
+        let mut field = field.clone();
+        let (CopyColumn::Column(name) | CopyColumn::Context(name) | CopyColumn::Ttl(name)) = &mut field;
+        if self.schema.has_documents && self.key.iter().all(|(_, column)| *column.name != **name) {
+            *name = ColumnSchema::members().name.to_string();
+        }
+        field
     }
 
     /// Returns the start of the INSERT statement of a key and some columns, up to its values.

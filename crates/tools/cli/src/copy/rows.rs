@@ -307,8 +307,7 @@ mod tests {
     fn builder(column_list: &str) -> RowBuilder {
         let columns = dunlin_cql::text::column_list::parse(column_list).unwrap().into_iter();
         let columns = columns.map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind }).collect();
-        let schema =
-            TableSchema { name: "t".parse().unwrap(), columns, conflicts: ConflictMode::LastWriteWins };
+        let schema = TableSchema::new("t".parse().unwrap(), columns, ConflictMode::LastWriteWins);
         RowBuilder::new(Mapping::new(&schema, &[]).unwrap(), false)
     }
 

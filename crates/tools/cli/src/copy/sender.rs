@@ -20,12 +20,17 @@ const BATCH_BYTES: usize = 64 << 10;
 const SMALL_BYTES: usize = 4 << 10;
 /// Backoff after consecutive transient failures.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_secs(1) };
+/// Why a load of counters that need no majority ends when the outcome of a row is unknown.
+const UNKNOWN_COUNT: &str =
+    "some rows may have been added, and would count twice if sent again: truncate the table and start again";
 
 /// Sends COPY rows from a queue over one connection, with batching, retries and failover.
 pub struct RowSender<'t> {
     number: usize,
     failover: FailoverConnection,
     rows: mpsc::UnboundedReceiver<PendingRow>,
+    /// Whether a row that may have been applied can be sent again.
+    may_resend: bool,
     copy_progress: &'t CopyProgress,
     /// Rows not yet sent; rows of the same key are in file order.
     waiting: VecDeque<PendingRow>,
@@ -52,12 +57,14 @@ impl<'t> RowSender<'t> {
         number: usize,
         failover: FailoverConnection,
         rows: mpsc::UnboundedReceiver<PendingRow>,
+        may_resend: bool,
         copy_progress: &'t CopyProgress,
     ) -> RowSender<'t> {
         RowSender {
             number,
             failover,
             rows,
+            may_resend,
             copy_progress,
             waiting: VecDeque::new(),
             queued: BTreeSet::new(),
@@ -239,6 +246,9 @@ impl<'t> RowSender<'t> {
                     self.done(row);
                 }
             }
+            Err(failure) if !self.may_resend && failure.maybe_applied() => {
+                bail!("{failure}; {UNKNOWN_COUNT}")
+            }
             Err(failure) if is_transient(&failure) => {
                 // Requeue at the front, ahead of later rows with the same keys.
                 for row in rows.into_iter().rev() {
@@ -342,6 +352,9 @@ impl<'t> RowSender<'t> {
     /// Requeues the rows in flight and fails over to the next node. Fails if the error is permanent, so that
     /// another connection would not help.
     fn handle_connection_error(&mut self, error: ClientError) -> anyhow::Result<TransientFailure> {
+        if !self.may_resend && !self.sent.is_empty() {
+            bail!("{error}; {UNKNOWN_COUNT}");
+        }
         for row in self.sent.drain(..).rev().flat_map(|rows| rows.into_iter().rev()) {
             self.waiting.push_front(row);
         }

@@ -4,7 +4,7 @@ use super::dialect::CsvDialect;
 use super::format::FileFormat;
 use super::timestamps::TimestampFormat;
 use anyhow::anyhow;
-use dunlin_client::TableSchema;
+use dunlin_client::{ColumnSchema, TableSchema};
 use dunlin_cql::syntax::lexer::{LexToken, Lexer, TokenKind, shorten};
 use dunlin_cql::syntax::name::{Quoted, TableName};
 use dunlin_cql::{Literal, SyntaxError};
@@ -34,9 +34,11 @@ pub enum CopyColumn {
 impl CopyColumn {
     /// Returns every entry that could refer to a column of the table, starting with the columns themselves.
     pub fn all_of(schema: &TableSchema) -> Vec<CopyColumn> {
+        let members = schema.has_documents.then(ColumnSchema::members);
+        let columns = schema.columns.iter().chain(&members);
         [CopyColumn::Column, CopyColumn::Context, CopyColumn::Ttl]
             .into_iter()
-            .flat_map(|field| schema.columns.iter().map(move |column| field(column.name.to_string())))
+            .flat_map(|field| columns.clone().map(move |column| field(column.name.to_string())))
             .collect()
     }
 

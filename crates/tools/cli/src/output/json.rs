@@ -1,11 +1,11 @@
 //! Formats rows as JSON lines: one object per row, with members in column order.
 
 use bytes::Bytes;
-use dunlin_client::{ColumnSchema, ColumnType, CqlValue, SharedText};
+use dunlin_client::{ColumnSchema, ColumnType, CqlRow, CqlValue, SharedText, TableSchema};
 use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_cql::value::{brackets, element_type, elements, value_text};
 use serde_json::{Number, Value};
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
 /// Largest integer magnitude written as a JSON number. Most JSON readers lose precision above it, so larger
 /// integers are written as strings.
@@ -70,6 +70,18 @@ pub fn members<'a>(
     })
 }
 
+/// Returns the JSON text of a row's document, or `None` if the table holds no documents. Numbers keep all their digits.
+pub fn document(schema: &TableSchema, row: &CqlRow) -> Option<String> {
+    let (_, cell) = row.cells().next().filter(|_| schema.has_documents)?;
+    // JSON has these characters only between its tokens.
+    Some(cell.and_then(CqlValue::as_str).unwrap_or("null").replace(['\n', '\r', '\t'], " "))
+}
+
+/// Returns the JSON text of an array, given that of its elements.
+pub fn array(elements: impl Iterator<Item = String>) -> String {
+    format!("[{}]", Vec::from_iter(elements).join(","))
+}
+
 /// Formats rows as one JSON object per line; columns without an entry in `types` are strings.
 pub fn lines(columns: &[String], rows: &[Vec<Option<SharedText>>], types: &[ColumnType]) -> String {
     let mut out = String::new();
@@ -84,8 +96,8 @@ pub fn lines(columns: &[String], rows: &[Vec<Option<SharedText>>], types: &[Colu
 }
 
 /// Formats a JSON object on one line. Control and bidirectional formatting characters are escaped, so that it
-/// is safe to print on a terminal.
-pub fn object<'a>(members: impl Iterator<Item = (&'a str, Value)>) -> String {
+/// is safe to print on a terminal. Each value must display as JSON.
+pub fn object<'a>(members: impl Iterator<Item = (&'a str, impl Display)>) -> String {
     let mut out = String::from("{");
     let mut separator = "";
     for (name, value) in members {

@@ -4,7 +4,7 @@ mod definition;
 pub mod json;
 mod table;
 
-pub use json::{json_cell, members, object};
+pub use json::{array, document, json_cell, members, object};
 pub use table::{expanded, framed};
 
 use clap::ValueEnum;

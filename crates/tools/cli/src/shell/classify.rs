@@ -13,6 +13,8 @@ pub struct ShellStatementClass {
     pub changes: bool,
     /// The form in which a conditional statement or counter update can be resent. Other changes are never resent.
     pub exactly_once: Option<ExactlyOnceStatement>,
+    /// Whether that form changes counters that need no majority, as the session finds out before it sends it.
+    pub may_count_twice: bool,
     /// The table of a conditional statement, whose result has some of its columns.
     pub conditional_table: Option<TableName>,
     /// Whether the statement may create, alter or drop a keyspace or table.
@@ -76,6 +78,7 @@ impl ShellStatementClass {
         ShellStatementClass {
             changes,
             exactly_once: ExactlyOnceStatement::of(statement),
+            may_count_twice: false,
             conditional_table,
             changes_schema,
             created_table,

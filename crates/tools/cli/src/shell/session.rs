@@ -6,7 +6,7 @@ use anyhow::{anyhow, ensure};
 use dunlin_client::failover::{FailoverError, FailoverEvent, OnLostReply};
 use dunlin_client::{
     ClientError, DATA_CENTER_QUERY, ErrorReply, ExactlyOnceStatement, FailoverConnection, PEERS_QUERY,
-    RETRY_WINDOW, StatementReply,
+    RETRY_WINDOW, StatementReply, TableName, TableSchema,
 };
 use dunlin_cql::Statement;
 use dunlin_cql::syntax::statement::SessionStatement;
@@ -145,7 +145,8 @@ impl ShellSession {
     /// statement is sent as it was typed.
     pub async fn exchange(&mut self, statement: &str, class: &mut ShellStatementClass) -> StatementOutcome {
         if let Some(once) = &class.exactly_once {
-            match self.send_exactly_once(once).await {
+            class.may_count_twice = self.has_available_counters(&once.counter_tables).await?;
+            match self.send_exactly_once(once, class.may_count_twice).await {
                 Err(StatementFailure::Rejected(error)) if error.is_invalid() => class.exactly_once = None,
                 outcome => return outcome,
             }
@@ -158,12 +159,35 @@ impl ShellSession {
         self.was_resent || self.is_waiting && self.connection.was_sent()
     }
 
+    /// Returns whether one of the tables has counters that need no majority. A name without a keyspace stands for the
+    /// tables of that name in all keyspaces.
+    async fn has_available_counters(&mut self, tables: &[TableName]) -> Result<bool, StatementFailure> {
+        for table in tables {
+            let listed = match self.send(&TableSchema::query(table), OnLostReply::Resend).await {
+                Err(StatementFailure::Lost(message)) => return Err(StatementFailure::Unsent(message)),
+                outcome => outcome?,
+            };
+            let is_named = |found: &TableSchema| table.keyspace.is_none() || found.name == *table;
+            if TableSchema::all(&listed).any(|found| is_named(&found) && found.has_available_counters()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Sends a write, and resends it if the next node is certain to recognise its request id.
-    async fn send_exactly_once(&mut self, once: &ExactlyOnceStatement) -> StatementOutcome {
+    async fn send_exactly_once(
+        &mut self,
+        once: &ExactlyOnceStatement,
+        may_count_twice: bool,
+    ) -> StatementOutcome {
         // The next node may be in another data centre.
         let is_local = once.is_local || !self.local_levels.is_empty();
-        let on_lost_reply =
-            if is_local { OnLostReply::Fail } else { OnLostReply::ResendWithin(RETRY_WINDOW) };
+        let on_lost_reply = if is_local || may_count_twice {
+            OnLostReply::Fail
+        } else {
+            OnLostReply::ResendWithin(RETRY_WINDOW)
+        };
         let outcome = self.send(&once.text, on_lost_reply).await;
         // The failure of a retry says nothing about the first attempt.
         outcome.map_err(|failure| match failure {

@@ -5,6 +5,7 @@ use super::classify::ShellStatementClass;
 use super::failure::{ExecutionStatus, ShellError, StatementContext, StatementOrigin};
 use super::response::Style;
 use super::session::{ShellSession, StatementFailure, StatementOutcome};
+use crate::increment::repeat_advice;
 use crate::signals::Signals;
 use dunlin_client::RETRY_WINDOW;
 use dunlin_cql::syntax::statement::SelectStatement;
@@ -84,10 +85,14 @@ impl ShellState {
         if let Some(once) = class.exactly_once.as_ref().filter(|_| is_unknown) {
             let seconds = RETRY_WINDOW.as_secs();
             let id = once.request;
-            error.message += &format!(
-                "; within {seconds} s of the first attempt, it is safe to repeat in the same data centre \
-                 with USING REQUEST '{id}'"
-            );
+            error.message += &if class.may_count_twice {
+                format!("; {}", repeat_advice(&format!("USING REQUEST '{id}'")))
+            } else {
+                format!(
+                    "; within {seconds} s of the first attempt, it is safe to repeat in the same data centre \
+                     with USING REQUEST '{id}'"
+                )
+            };
         }
         ctx.report_error(&error);
         status

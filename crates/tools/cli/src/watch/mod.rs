@@ -5,6 +5,7 @@
 
 mod sink;
 
+use crate::document::pointer_argument;
 use crate::settings::ConnectArgs;
 use crate::table_client::{TableClient, TargetArgs};
 use anyhow::{Context as _, ensure};
@@ -72,6 +73,11 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
         (Some(key), _) => (watch.key(table.parse_key(key)?), format!("{name} --partition {key}")),
         (None, Some(part)) => (watch.tokens(part.tokens()), format!("{name} --part {part}")),
         (None, None) => (watch, name.to_string()),
+    };
+
+    let (watch, scope) = match &args.member {
+        Some(pointer) => (watch.member(pointer), format!("{scope} --member {pointer}")),
+        None => (watch, scope),
     };
 
     let checkpoint = args.checkpoint.as_deref().map(|path| WatchCheckpoint::open(path, scope)).transpose()?;
@@ -161,6 +167,9 @@ pub struct WatchArgs {
     /// Follow only this partition or row: its key and any leading clustering values, separated by colons
     #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     pub partition: Option<String>,
+    /// Print only this member of each document, such as /cart/milk; null if a document lacks it
+    #[arg(long, value_name = "POINTER", value_parser = pointer_argument)]
+    pub member: Option<String>,
     /// Follow only part I of N equal parts of the table, counting from 1
     #[arg(long, value_name = "I/N", conflicts_with = "partition")]
     pub part: Option<RingPart>,

@@ -1,13 +1,14 @@
 //! Standard output of `dunlin watch`: JSON lines, in a file that successive runs append to, or in a pipe.
 
 use crate::oneshot::ttls_as_json;
-use crate::output::{members, object};
+use crate::output::{self, document, members, object};
 use dunlin_client::{ChangeBatch, CqlKey, CqlRow, TableChange, TableSchema};
 use dunlin_cql::text::watch::WatchChange;
 use dunlin_terminal::write_or_stop;
 use dunlin_types::schema::ColumnKind;
 use rustix::event::{PollFd, PollFlags, poll};
 use serde_json::Value;
+use std::fmt::Display;
 use std::fs::File;
 use std::io;
 use std::ops::Bound;
@@ -55,7 +56,7 @@ pub fn format_batch(batch: &ChangeBatch, with_token: bool) -> String {
     let mut text: String = batch.changes.iter().map(|change| format_change(change, &batch.schema)).collect();
     if with_token {
         let end = if batch.is_caught_up { WatchChange::CaughtUp } else { WatchChange::More };
-        text += &line(end.name(), [("token", batch.token.as_str().into())]);
+        text += &line(end.name(), [("token", Value::from(batch.token.as_str()))]);
     }
     text
 }
@@ -64,21 +65,26 @@ fn format_change(change: &TableChange, schema: &TableSchema) -> String {
     let key_object = |key: &CqlKey| members(schema.primary_key(), key.iter().map(Some)).collect::<Value>();
 
     match change {
-        TableChange::Reset => line("reset", []),
+        TableChange::Reset => line::<Value>("reset", []),
         TableChange::Delete { key } => line("delete", [("key", key_object(key))]),
         TableChange::Row { key, values, ttls } => {
             let columns = schema.value_columns();
             let (statics, regular) =
                 columns.split_at(columns.partition_point(|column| column.kind == ColumnKind::Static));
             let columns = if schema.is_static_key(key.len()) { statics } else { regular };
-            let cells = |row: &CqlRow| members(columns, row.cells().map(|(_, cell)| cell)).collect::<Value>();
-            let values = values.iter().map(cells).collect();
-            line("row", [("key", key_object(key)), ("values", values), ("ttls", ttls_as_json(ttls))])
+            let cells = |row: &CqlRow| match document(schema, row) {
+                Some(json) => format!(r#"{{"document":{json}}}"#),
+                None => members(columns, row.cells().map(|(_, cell)| cell)).collect::<Value>().to_string(),
+            };
+            let values = output::array(values.iter().map(cells));
+            let (key, ttls) = (key_object(key).to_string(), ttls_as_json(ttls).to_string());
+            line("row", [("key", key), ("values", values), ("ttls", ttls)])
         }
         TableChange::Clear { partition, from, to } => {
             let clustering = &schema.primary_key()[schema.partition_key().len()..];
-            let array =
-                |key: &CqlKey| members(clustering, key.iter().map(Some)).map(|(_, value)| value).collect();
+            let array = |key: &CqlKey| {
+                members(clustering, key.iter().map(Some)).map(|(_, value)| value).collect::<Value>()
+            };
             let bound = |bound: &Bound<CqlKey>, inclusive, exclusive| match bound {
                 Bound::Included(key) => Some((inclusive, array(key))),
                 Bound::Excluded(key) => Some((exclusive, array(key))),
@@ -91,6 +97,7 @@ fn format_change(change: &TableChange, schema: &TableSchema) -> String {
     }
 }
 
-fn line(change: &str, rest: impl IntoIterator<Item = (&'static str, Value)>) -> String {
-    object(std::iter::once(("change", change.into())).chain(rest))
+fn line<V: Display>(change: &str, rest: impl IntoIterator<Item = (&'static str, V)>) -> String {
+    let rest = rest.into_iter().map(|(name, value)| (name, value.to_string()));
+    object(std::iter::once(("change", Value::from(change).to_string())).chain(rest))
 }

@@ -4,7 +4,7 @@ use crate::scripted::{check, dunlin, dunlin_reading, outcome};
 use crate::served::ServerProcess;
 
 /// Runs a command line, whose arguments have no spaces. Returns its exit status, output and errors.
-fn run(node: &ServerProcess, line: &str) -> (i32, String, String) {
+pub fn run(node: &ServerProcess, line: &str) -> (i32, String, String) {
     let arguments: Vec<_> = line.split(' ').chain(["--host", &node.host]).collect();
     outcome(&dunlin(&arguments))
 }
@@ -18,7 +18,7 @@ fn get_json(node: &ServerProcess, arguments: &str) -> serde_json::Value {
     serde_json::from_str(&out).expect(&err)
 }
 
-fn context(node: &ServerProcess, key: &str) -> String {
+pub fn context(node: &ServerProcess, key: &str) -> String {
     get_json(node, key)["context"].as_str().unwrap().to_owned()
 }
 

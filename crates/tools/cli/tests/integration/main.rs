@@ -7,6 +7,7 @@ mod command;
 mod coordinator;
 mod copy;
 mod cqlsh;
+mod documents;
 mod export;
 mod fixture;
 mod key_value;

@@ -112,6 +112,8 @@ pub(super) enum ColumnSelection {
     Only,
     All,
     Named(Vec<String>),
+    /// The member of a document at this JSON pointer, in place of the column `document`.
+    Member(String),
 }
 
 impl ColumnSelection {
@@ -125,6 +127,7 @@ impl ColumnSelection {
         schema: &'s TableSchema,
     ) -> Result<Cow<'s, [ColumnSchema]>, ClientError> {
         match self {
+            ColumnSelection::Member(_) => schema.document_term(None).map(|_| schema.value_columns().into()),
             ColumnSelection::Only => Ok(std::slice::from_ref(schema.only_value_column()?).into()),
             ColumnSelection::All => Ok(schema.value_columns().into()),
             ColumnSelection::Named(names) => {
@@ -143,12 +146,19 @@ pub(super) fn selectors(
     with_context: bool,
 ) -> Result<String, ClientError> {
     let columns = selection.resolve(schema)?;
-    let mut all: Vec<_> = key.iter().chain(columns.iter()).map(ColumnSchema::to_string).collect();
+    let mut all: Vec<_> = key.iter().map(ColumnSchema::to_string).collect();
+    let expiry = if let ColumnSelection::Member(pointer) = selection {
+        all.push(format!("{} AS {}", schema.document_term(Some(pointer))?, listed(columns.iter())));
+        vec![expiry::member_selector(pointer)]
+    } else {
+        all.extend(columns.iter().map(ColumnSchema::to_string));
+        expiry::selectors(schema, &columns)
+    };
     if let Some(column) = schema.context_column().filter(|_| with_context) {
         all.extend([format!("CONTEXT({column})"), format!("DELETED({column})")]);
     }
     let room = SELECT_ITEMS_MAX.saturating_sub(all.len());
-    all.extend(expiry::selectors(schema, &columns).into_iter().take(room));
+    all.extend(expiry.into_iter().take(room));
     // A read without columns still tells whether the row exists.
     Ok(if all.is_empty() { listed(schema.primary_key()) } else { listed(all) })
 }

@@ -57,7 +57,16 @@ impl<'a> ExecuteCall<'a> {
     /// Executes a statement that is not read-only. `text` is its encoded form.
     async fn modify(&self, text: Vec<u8>, deadline: CallDeadline) -> Result<StatementReply, ClientError> {
         if let Some(once) = dunlin_cql::parse(self.statement).ok().and_then(ExactlyOnceStatement::of) {
-            match self.run(once.text, Idempotence::ExactlyOnce, deadline).await {
+            let mut idempotence = Idempotence::ExactlyOnce;
+            for table in &once.counter_tables {
+                match self.dispatch.schema(table, deadline).await {
+                    Ok(schema) if !schema.has_available_counters() => {}
+                    // A missing table is left for the node to report.
+                    Ok(_) | Err(ClientError::NoTable { .. }) => idempotence = Idempotence::NotIdempotent,
+                    Err(error) => return Err(error),
+                }
+            }
+            match self.run(once.text, idempotence, deadline).await {
                 // Nothing was applied, and the statement may be valid without a request id.
                 Err(ClientError::Failed(error)) if error.is_invalid() => {}
                 outcome => return outcome,

@@ -1,6 +1,7 @@
 //! When a row expires: the selectors that every read adds for it, and the decoding of their cells.
 
 use crate::schema::{ColumnSchema, TableSchema};
+use dunlin_cql::Literal;
 use dunlin_cql::text::reply::SharedText;
 use dunlin_types::display::listed;
 use dunlin_types::schema::ColumnKind;
@@ -16,6 +17,13 @@ pub(super) fn selectors(schema: &TableSchema, columns: &[ColumnSchema]) -> Vec<S
     };
     let statics = columns.iter().filter(|column| column.kind == ColumnKind::Static);
     std::iter::once(of_row).chain(statics.map(|column| format!("TTL({column})"))).collect()
+}
+
+/// Returns the selector that takes the place of [`selectors`] for the member of a document at a JSON pointer.
+pub(super) fn member_selector(pointer: &str) -> String {
+    // The stored paths of the member and of those within it start with the pointer and `/`, after which comes `0`.
+    let [first, last] = ['/', '0'].map(|end| Literal::Text(format!("{pointer}{end}")));
+    format!("TTL({}[{first}..{last}])", ColumnSchema::members())
 }
 
 /// Returns the time until a row expires, from the cells of [`selectors`].

@@ -67,13 +67,15 @@ pub struct GetCall<'a> {
     dispatch: &'a Arc<Dispatch>,
     table: &'a TableName,
     key: CqlKey,
+    /// JSON pointer to the part of a document that is read.
+    member: Option<String>,
     using: UsingOptions,
     timeout: Option<Duration>,
 }
 
 impl<'a> GetCall<'a> {
     pub(crate) fn new(dispatch: &'a Arc<Dispatch>, table: &'a TableName, key: CqlKey) -> GetCall<'a> {
-        GetCall { dispatch, table, key, using: UsingOptions::default(), timeout: None }
+        GetCall { dispatch, table, key, member: None, using: UsingOptions::default(), timeout: None }
     }
 
     /// Overrides the client's consistency level for this call. [`Consistency::Serial`] makes the read
@@ -93,6 +95,13 @@ impl<'a> GetCall<'a> {
     /// it fails with `STALE`.
     pub fn after(mut self, context: impl Into<Context>) -> GetCall<'a> {
         self.using.after = Some(Bindable::Given(context.into().to_string()));
+        self
+    }
+
+    /// Reads only the member of a document at a JSON pointer (RFC 6901), such as `/cart/milk`. It has several values
+    /// only if the siblings of the document disagree on it. The context is that of the whole document.
+    pub fn member(mut self, pointer: impl Into<String>) -> GetCall<'a> {
+        self.member = Some(pointer.into());
         self
     }
 
@@ -123,7 +132,7 @@ impl<'a> GetCall<'a> {
         self.start(ColumnSelection::All, decode_row)
     }
 
-    fn start<T: 'a>(
+    fn start<T: PartialEq + 'a>(
         self,
         selection: ColumnSelection,
         decode: DecodeCells<T>,
@@ -132,12 +141,13 @@ impl<'a> GetCall<'a> {
         Box::pin(self.run_until(deadline, selection, decode))
     }
 
-    async fn run_until<T>(
+    async fn run_until<T: PartialEq>(
         mut self,
         deadline: CallDeadline,
         selection: ColumnSelection,
         decode: DecodeCells<T>,
     ) -> Result<GetResult<T>, ClientError> {
+        let selection = self.member.take().map_or(selection, ColumnSelection::Member);
         self.using.timeout = server_timeout(self.timeout, Idempotence::ReadOnly);
         let statement = |schema: &TableSchema| self.statement(schema, &selection);
         let decode = |reply, schema: &TableSchema| {
@@ -154,7 +164,7 @@ impl<'a> GetCall<'a> {
         Ok(format!("SELECT {selectors} FROM {} WHERE {condition}{}", self.table, self.using))
     }
 
-    fn decode_reply<T>(
+    fn decode_reply<T: PartialEq>(
         reply: StatementReply,
         schema: &TableSchema,
         columns: &[ColumnSchema],
@@ -173,15 +183,23 @@ impl<'a> GetCall<'a> {
 
         for row in reply.rows {
             let mut cells = row.into_iter();
-            let value = decode(columns, &mut cells)?;
+            let lacks_document = schema.has_documents && matches!(cells.as_slice(), [None, ..]);
+            let value = decode(columns, &mut cells)?.filter(|_| !lacks_document);
             let version = SiblingVersion::decode(schema, &mut cells);
             found.context = version.context.or(found.context);
 
             if version.is_deletion {
                 found.has_concurrent_deletion = !found.is_absent();
             } else if let Some(value) = value {
-                found.values.push(value);
-                found.ttls.push(expiry::of_row(cells.as_slice()));
+                let ttl = expiry::of_row(cells.as_slice());
+                // The siblings of a document may differ only outside the member that was read.
+                match found.values.iter().position(|other| schema.has_documents && *other == value) {
+                    Some(at) => found.ttls[at] = found.ttls[at].zip(ttl).map(|(one, other)| one.max(other)),
+                    None => {
+                        found.values.push(value);
+                        found.ttls.push(ttl);
+                    }
+                }
             }
         }
         Ok(found)

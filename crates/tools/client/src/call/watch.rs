@@ -82,6 +82,13 @@ impl WatchCall {
         self
     }
 
+    /// Returns only the member of each document at a JSON pointer (RFC 6901), as the column `document`. It is null in a
+    /// document that lacks it. A row is still delivered when another member changes.
+    pub fn member(mut self, pointer: impl Into<String>) -> WatchCall {
+        self.selection = ColumnSelection::Member(pointer.into());
+        self
+    }
+
     /// Resumes an earlier watch of the same rows after the batch that had this token.
     pub fn since(mut self, token: impl Into<ResumeToken>) -> WatchCall {
         self.since = Some(Since::Token(token.into().to_string()));

@@ -43,6 +43,8 @@ pub(crate) enum KeyChange {
     Row(CqlRow),
     /// Adds elements to the named collection, or subtracts them.
     Elements(String, Operator, CqlValue),
+    /// Applies a JSON merge patch to a document.
+    Patch(String),
     /// Adds to the named counter.
     Increment(String, i64),
     /// Gives the stored values the TTL of the call.
@@ -96,6 +98,8 @@ pub struct WriteKeyCall<'a> {
     pub(super) dispatch: &'a Arc<Dispatch>,
     pub(super) table: &'a TableName,
     key: CqlKey,
+    /// JSON pointer to the part of a document that is changed.
+    member: Option<String>,
     pub(super) change: KeyChange,
     pub(super) using: UsingOptions,
     pub(super) timeout: Option<Duration>,
@@ -108,7 +112,22 @@ impl<'a> WriteKeyCall<'a> {
         key: CqlKey,
         change: KeyChange,
     ) -> WriteKeyCall<'a> {
-        WriteKeyCall { dispatch, table, key, change, using: UsingOptions::default(), timeout: None }
+        WriteKeyCall {
+            dispatch,
+            table,
+            key,
+            member: None,
+            change,
+            using: UsingOptions::default(),
+            timeout: None,
+        }
+    }
+
+    /// Makes a put, a patch or a deletion apply only to the member of a document at a JSON pointer (RFC 6901), such as
+    /// `/cart/milk`. A put or a patch creates the objects around it.
+    pub fn member(mut self, pointer: impl Into<String>) -> WriteKeyCall<'a> {
+        self.member = Some(pointer.into());
+        self
     }
 
     /// Makes the write supersede exactly the values that the causal context `context` covers. Values written
@@ -186,9 +205,11 @@ impl<'a> WriteKeyCall<'a> {
         };
         self.using.timeout = server_timeout(self.timeout, idempotence);
 
-        // Paxos decides every write to a counter table, including deletions.
-        let idempotence = |schema: &TableSchema| match self.using.request {
-            Some(_) if schema.columns.iter().any(|column| column.ty == ColumnType::Counter) => {
+        let idempotence = |schema: &TableSchema| match (&self.using.request, &self.change) {
+            // The replicas that remember the id may be the very ones that did not respond.
+            (_, KeyChange::Increment(..)) if schema.has_available_counters() => Idempotence::NotIdempotent,
+            // Paxos decides every write to the other counter tables, including deletions.
+            (Some(_), _) if schema.has_counters() && !schema.has_available_counters() => {
                 Idempotence::ExactlyOnce
             }
             _ => idempotence,
@@ -227,6 +248,8 @@ impl<'a> WriteKeyCall<'a> {
         };
 
         match &self.change {
+            KeyChange::Patch(_) => self.change_document(schema, &clause),
+            _ if self.member.is_some() => self.change_document(schema, &clause),
             KeyChange::Value(value) => write(&[(schema.only_value_column()?, Some(value))]),
             KeyChange::Row(row) => {
                 let cells = row.cells().map(|(name, value)| Ok((schema.value_column(name)?, value)));
@@ -247,7 +270,9 @@ impl<'a> WriteKeyCall<'a> {
             KeyChange::Renew => {
                 // A row can outlive its only value, and `get` then finds no key.
                 let clause = match schema.value_columns() {
-                    [only] if only.kind == ColumnKind::Regular => format!(" IF {only} != null"),
+                    [only] if only.kind == ColumnKind::Regular && !schema.has_documents => {
+                        format!(" IF {only} != null")
+                    }
                     _ => clause,
                 };
                 Ok(format!(
@@ -260,6 +285,22 @@ impl<'a> WriteKeyCall<'a> {
             KeyChange::Delete => row_condition(schema, &self.key).map(delete),
             KeyChange::DeleteRange(bounds) => slice_condition(schema, &self.key, bounds).map(delete),
         }
+    }
+
+    /// Builds the statement that patches a document, or changes one of its members.
+    fn change_document(&self, schema: &TableSchema, if_clause: &str) -> Result<String, ClientError> {
+        let WriteKeyCall { table, using, .. } = self;
+        let target = schema.document_term(self.member.as_deref())?;
+        let row = row_condition(schema, &self.key)?;
+        let value = match &self.change {
+            KeyChange::Patch(json) => format!("{target} + {}", Literal::Text(json.clone())),
+            KeyChange::Value(json) => json.clone().into_term(&ColumnType::Text)?.to_string(),
+            KeyChange::Delete => {
+                return Ok(format!("DELETE {target} FROM {table}{using} WHERE {row}{if_clause}"));
+            }
+            _ => return Err(ClientError::MisplacedMember),
+        };
+        Ok(format!("UPDATE {table}{using} SET {target} = {value} WHERE {row}{if_clause}"))
     }
 
     /// Builds the statement that sets each column to an expression.

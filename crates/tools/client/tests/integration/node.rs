@@ -138,6 +138,12 @@ pub fn metadata_reply(statement: &str) -> Option<&'static str> {
              k int partition_key, n counter regular\nEND\trows=1\n",
         );
     }
+    if statement.contains("system.tables") && statement.contains("'views'") {
+        return Some(
+            "COLUMNS\tkeyspace_name\ttable_name\tconflicts\tcolumns\nROW\tdunlin\tviews\tsiblings\t\
+             k int partition_key, n counter regular\nEND\trows=1\n",
+        );
+    }
     if statement.contains("system.tables") {
         return Some(
             "COLUMNS\tkeyspace_name\ttable_name\tcolumns\tconflicts\n\

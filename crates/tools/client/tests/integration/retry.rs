@@ -235,6 +235,30 @@ async fn counter_deletion_at_a_local_level_is_retried_only_in_its_data_center() 
 async fn increment_that_may_have_been_applied_is_never_resent_without_its_id() {
     let (broken, first) = always(None).await;
     let (rejecting, second) = always(Some("ERROR\tINVALID\tno\tapplied=no\n")).await;
-    assert!(client([broken, rejecting]).execute(INCREMENT).await.unwrap_err().maybe_applied());
+    assert!(client([rejecting, broken]).execute(INCREMENT).await.unwrap_err().maybe_applied());
     assert_eq!(first.all(), second.all());
+}
+
+/// The second node may be on the other side of a partition, where no replica remembers the request id.
+#[tokio::test]
+async fn increment_without_a_majority_is_retried_only_if_it_was_not_applied() {
+    let views = "views".parse().unwrap();
+    for (reply, is_retried) in [
+        (None, false),
+        (Some("ERROR\tWRITE_TIMEOUT\tslow\tapplied=maybe\n"), false),
+        (Some("ERROR\tNOT_READY\tstopping\tapplied=no\n"), true),
+    ] {
+        for is_typed in [true, false] {
+            let ((failing, first), (good, second)) = (always(reply).await, always(OK).await);
+            let client = client([good, failing]);
+            let error = if is_typed {
+                client.increment(&views, 1, "n", 1).await.err()
+            } else {
+                client.execute("UPDATE views SET n = n + 1 WHERE k = 1").await.err()
+            };
+            assert_eq!(error.map(|error| error.maybe_applied()), (!is_retried).then_some(true), "{reply:?}");
+            assert_eq!((first.count(), second.count()), (1, usize::from(is_retried)), "{reply:?}");
+            assert!(first.all()[0].contains("REQUEST"));
+        }
+    }
 }

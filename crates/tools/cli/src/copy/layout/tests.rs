@@ -15,7 +15,7 @@ const PRICES: &str =
 fn read(columns: &str, copy: &str, file: &str) -> Result<(String, FileLayout), String> {
     let columns = dunlin_cql::text::column_list::parse(columns).unwrap().into_iter();
     let columns = columns.map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind }).collect();
-    let schema = TableSchema { name: "t".parse().unwrap(), columns, conflicts: ConflictMode::Siblings };
+    let schema = TableSchema::new("t".parse().unwrap(), columns, ConflictMode::Siblings);
     let copy = parse(&format!("COPY t {copy}")).unwrap();
     let mut records = RecordReader::new(file.as_bytes(), &copy.format);
     let layout = read_layout(&copy, &schema, &mut records).now_or_never().unwrap();
