@@ -92,8 +92,9 @@ pub fn print_indented(line: &str) -> anyhow::Result<()> {
 
 /// The tour's substitute for a shell, which the container image lacks.
 ///
-/// A command line has the arguments of `dunlin`, separated by spaces. It may contain `$N3`, and end in
-/// `| grep ^PREFIX`. Every method fails if its command cannot be started or standard output cannot be written.
+/// A command line has the arguments of `dunlin`, separated by spaces. It may contain `$N3` and
+/// single quotes around a whole argument, and end in `| grep ^PREFIX`.
+/// Every method fails if its command cannot be started or standard output cannot be written.
 pub struct TourConsole {
     pub cluster: ClusterListing,
 }
@@ -198,7 +199,7 @@ impl TourConsole {
 
         let mut command = clean_command()?;
         command
-            .args(line.replace("$N3", &n3.to_string()).split(' '))
+            .args(line.replace("$N3", &n3.to_string()).split(' ').map(|word| word.trim_matches('\'')))
             .args(timeout)
             .env(DIR_VARIABLE, &self.cluster.dir)
             .env("DUNLIN_HOST", n1.client.to_string())

@@ -66,6 +66,7 @@ async fn show_steps(args: &TourArgs, launcher: &mut Child) -> anyhow::Result<()>
         ("Hinted handoff", availability::hinted_handoff(console).boxed_local()),
         ("A partition and two vector clocks", versions::partition(console).boxed_local()),
         ("Merging siblings", versions::merge(console).boxed_local()),
+        ("A cart that merges by itself", versions::document(console).boxed_local()),
         ("Read repair", durability::read_repair(console).boxed_local()),
         ("Repair with Merkle trees", durability::merkle_repair(console).boxed_local()),
         ("Recovery from the commit log", durability::commit_log(console).boxed_local()),

@@ -56,7 +56,7 @@ pub async fn merge(console: &TourConsole) -> anyhow::Result<String> {
     let siblings = own_clock(console, EXPLAIN_CART).await?;
 
     say(
-        "Only the application knows how to merge carts. It writes the result with that context, which replaces \
+        "Only the application knows how to merge two texts. It writes the result with that context, which replaces \
          exactly the values that it read.",
     )?;
     let put = format!("put cart milk,bread,eggs --consistency ALL --context {context}");
@@ -72,6 +72,31 @@ pub async fn merge(console: &TourConsole) -> anyhow::Result<String> {
         merged.version_vector(),
         siblings.dots()
     ))
+}
+
+/// Changes a document and a counter on both sides of a second partition.
+pub async fn document(console: &TourConsole) -> anyhow::Result<String> {
+    say(
+        "A JSON document needs no merge code, because each member has its own dot. We cut n3 off again. One side \
+         removes the tea and changes the milk, the other adds eggs, and both count.",
+    )?;
+    let document = console
+        .run(&[
+            r#"patch cart '{"milk":1,"tea":1}' --consistency ALL"#,
+            "local isolate n3",
+            r#"patch cart '{"milk":2,"tea":null}'"#,
+            r#"patch cart '{"eggs":6}' --host $N3 --consistency ONE"#,
+            "increment visits",
+            "increment visits --host $N3 --consistency ONE",
+            "local reconnect",
+            "get cart --table docs --consistency ALL",
+        ])
+        .await?;
+    ensure!(document == r#"{"eggs":6,"milk":2}"#, "the cart does not have the changes of both sides");
+
+    let count = console.run(&["get visits --table counts --consistency ALL"]).await?;
+    ensure!(count == "2", "the counter does not have both increments");
+    Ok("the cart has the changes of both sides, the tea did not return, and both visits count.".to_owned())
 }
 
 /// Returns the cart's clock on the node that this `explain` command asks.

@@ -9,7 +9,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 fn every_step_has_its_outcome_whatever_the_users_settings() {
     let settings = [("DUNLIN_HOST", "127.0.0.1:1"), ("DUNLIN_CONSISTENCY", "ALL")];
     let (status, out, err) = outcome(&command(&["tour"]).envs(settings).output().unwrap());
-    assert_eq!((status, out.matches("\nChecked: ").count()), (0, 10), "{out}{err}");
+    assert_eq!((status, out.matches("\nChecked: ").count()), (0, 11), "{out}{err}");
 }
 
 /// A tour that waits before its first step.
