@@ -93,8 +93,6 @@ SPARK_OPENS = [
     "sun.util.calendar",
 ]
 CLIENTS = [*PACKAGES, *RUST, GO, GO_V2, JAVA, NODE, LATTE, *SYSTEMS]
-# The shopping carts, and the clients that they use. `cargo test` runs the one in Rust.
-CARTS, CART_CLIENTS = ROOT / "examples" / "cart", ["cassandra-driver", GO_V2, NODE]
 
 
 class Missing(Exception):
@@ -269,22 +267,6 @@ def prepare(client, work):
     return programs, {"PYTHONPATH": f"{ROOT}:{packages}"}
 
 
-def prepare_cart(client, work, environment):
-    """Like `prepare`, for the example in examples/cart that uses an installed client."""
-    if client == GO_V2:
-        install(
-            ["go", "build", "-buildvcs=false", "-o", work / "cart"],
-            cwd=CARTS,
-            env={**os.environ, "GOTOOLCHAIN": "local", "CGO_ENABLED": "0"},
-        )
-        example = [work / "cart"]
-    elif client == NODE:
-        example = ["node", shutil.copy(CARTS / "cart.js", work / NODE)]
-    else:
-        example = [work / "venv" / "bin" / "python", CARTS / "cart.py"]
-    return [[sys.executable, "-m", "tests.clients.cart", *example]], environment
-
-
 def control(cluster, action, number):
     """Performs a client program's request (runner.py) on a node."""
     node = cluster.add() if action == "join" else cluster.nodes[number - 1]
@@ -376,8 +358,6 @@ def main():
         for client in wanted:
             try:
                 ready[client] = prepare(client, work)
-                if client in CART_CLIENTS:
-                    ready[f"cart with {client}"] = prepare_cart(client, work, ready[client][1])
             except Missing as error:
                 if os.environ.get("DUNLIN_REQUIRE_TOOLS"):
                     raise SystemExit(f"{client}: {error}") from None

@@ -1,4 +1,4 @@
-//! The Rust client's `cart` example. `tests/clients/run.py` tests the carts in other languages.
+//! The Rust client's `cart` example. `tests/tests/integration/http_carts.rs` tests the carts in other languages.
 
 use dunlin_tests::binaries::binaries;
 use dunlin_tests::cluster::LocalCluster;

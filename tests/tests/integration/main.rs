@@ -11,6 +11,7 @@ mod counted_hints;
 mod data_centers;
 mod differential;
 mod docker;
+mod documents;
 mod fuzz;
 mod horizons;
 mod http_carts;

@@ -240,7 +240,7 @@ fn subcommands_of_cassandra_do_what_they_say() {
     assert!(error("flush one").contains("there are no tables in one"));
     let mut taken = json("snapshot -t some one dunlin")["tables"].as_array().expect("a list").clone();
     taken.sort_by_key(ToString::to_string);
-    assert_eq!(taken, ["dunlin.blobs", "dunlin.kv"]);
+    assert_eq!(taken, ["dunlin.blobs", "dunlin.counts", "dunlin.docs", "dunlin.kv"]);
     assert!(error("flush none").contains("unknown keyspace none"));
     assert!(error("repair system_auth").contains("stores no data"));
     query(&cluster, "CREATE TABLE one.t (k int PRIMARY KEY)");

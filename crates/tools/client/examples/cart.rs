@@ -1,66 +1,35 @@
-//! Shopping carts that keep concurrent additions, as in the Dynamo paper.
+//! Shopping carts that keep concurrent additions and removals, without merge code.
 //!
 //! `cargo run -p dunlin-client --example cart -- 127.0.0.1:9041`
 
-use dunlin_client::{Client, GetResult, TableName};
+use dunlin_client::{Client, ClientError, TableName};
 use futures::future::try_join_all;
-use std::collections::BTreeSet;
 
-const CARTS: usize = 10;
 const WRITERS: usize = 4;
-const ITEMS_PER_WRITER: usize = 5;
+const ITEMS_PER_WRITER: usize = 50;
+const CART: &str = "example-cart";
 
-type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
-
-/// Carts whose values have one item on each line.
-struct Carts {
-    client: Client,
-    table: TableName,
-}
-
-impl Carts {
-    /// Adds an item. The update replaces only the siblings that it has read.
-    async fn add(&self, cart: &str, item: String) -> Result<()> {
-        let merge = |found: &GetResult| {
-            let mut items = items(found);
-            items.insert(&item);
-            Vec::from_iter(items).join("\n")
-        };
-        self.client.update(&self.table, cart, merge).await?;
-        Ok(())
+/// Adds a writer's items one by one, and one more that it removes again.
+async fn shop(client: &Client, docs: &TableName, writer: usize) -> Result<(), ClientError> {
+    for number in 0..=ITEMS_PER_WRITER {
+        client.patch(docs, CART, format!(r#"{{"item-{writer}-{number}": 1}}"#)).await?;
     }
-}
-
-/// Returns the items of all siblings.
-fn items(cart: &GetResult) -> BTreeSet<&str> {
-    cart.values.iter().filter_map(|value| value.as_str()).flat_map(str::lines).collect()
-}
-
-/// Empties a cart, lets all writers fill it at once, and returns the number of items in it.
-async fn race(carts: &Carts, cart: &str) -> Result<usize> {
-    carts.client.delete(&carts.table, cart).await?;
-
-    let write = async |writer| -> Result<()> {
-        for number in 0..ITEMS_PER_WRITER {
-            carts.add(cart, format!("item-{writer}-{number}")).await?;
-        }
-        Ok(())
-    };
-    try_join_all((0..WRITERS).map(write)).await?;
-
-    let found = carts.client.get(&carts.table, cart).await?;
-    Ok(items(&found).len())
+    client.delete(docs, CART).member(format!("/item-{writer}-0")).await?;
+    Ok(())
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let node = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:9041".to_owned());
-    let carts = Carts { client: Client::builder().nodes([node]).build()?, table: "dunlin.kv".parse()? };
+    let client = Client::builder().nodes([node]).build()?;
+    let docs: TableName = "dunlin.docs".parse()?;
 
-    let mut kept = 0;
-    for number in 0..CARTS {
-        kept += race(&carts, &format!("example-cart-{number}")).await?;
-    }
-    println!("kept {kept} of {} items", CARTS * WRITERS * ITEMS_PER_WRITER);
+    client.put(&docs, CART, "{}").await?;
+    try_join_all((0..WRITERS).map(|writer| shop(&client, &docs, writer))).await?;
+
+    let found = client.get(&docs, CART).await?;
+    let json =
+        found.value().and_then(|cart| cart.as_str()).ok_or("the cart is missing, or has a conflict")?;
+    println!("kept {} of {} items", json.matches("item-").count(), WRITERS * ITEMS_PER_WRITER);
     Ok(())
 }
