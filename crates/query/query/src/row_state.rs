@@ -4,8 +4,9 @@
 //! tombstones are purged or incarnations are closed, and `last_write_wins` rows have none. The digest therefore covers
 //! only what a read shows, which neither repair nor compaction changes.
 
+use dunlin_planner::value::document::members_column;
 use dunlin_types::codec::DecodeError;
-use dunlin_types::record::row::{Row, RowCell};
+use dunlin_types::record::row::{Row, RowCell, counter};
 use dunlin_types::record::{RemainingCells, SiblingSet};
 use dunlin_types::{Dot, Micros, Record, TableDef};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -87,6 +88,15 @@ impl RowState {
             digest.add_cell(cell);
             oldest = Some(oldest.map_or(cell.value.written, |oldest| oldest.min(cell.value.written)));
         }
+        // A deletion can lower a counter by an offset alone.
+        if oldest.is_some() && table.has_counters() {
+            let offsets = cells
+                .mapped
+                .iter()
+                .map(|(_, cell)| cell)
+                .filter(|cell| counter::is_offset(&cell.path) && !table.columns.is_dropped(cell.column));
+            offsets.for_each(|cell| digest.add_cell(cell));
+        }
 
         let Some((deleted, oldest)) = deleted.zip(oldest) else {
             return RowState { digest, has_deletion: deleted.is_some() };
@@ -94,7 +104,9 @@ impl RowState {
 
         // Replicas purge at different times. After the grace period, a write may find no tombstone to supersede, and
         // then meet it on another replica. The two were not concurrent.
-        let has_deletion = oldest.0.saturating_sub(deleted.0) <= u64::from(table.gc_grace_s) * 1_000_000;
+        let is_concurrent = oldest.0.saturating_sub(deleted.0) <= u64::from(table.gc_grace_s) * 1_000_000;
+        // The members of a document that survive its deletion are in no conflict with it.
+        let has_deletion = is_concurrent && members_column(table).is_none();
         if has_deletion {
             digest.add(b"deleted");
         }

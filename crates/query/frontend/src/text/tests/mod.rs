@@ -3,10 +3,12 @@
 
 mod admission;
 pub(crate) mod audit;
+mod available_counters;
 mod budget;
 mod conditions;
 mod counters;
 mod deletions;
+mod documents;
 mod elements;
 mod if_context;
 mod limits;
