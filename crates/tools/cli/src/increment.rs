@@ -9,6 +9,9 @@ use dunlin_terminal::Format;
 use std::process::ExitCode;
 use uuid::Uuid;
 
+/// The default table of counters.
+pub const COUNTERS_TABLE: &str = "dunlin.counts";
+
 /// Adds to a counter. If the outcome is unknown, the error has the request id with which to repeat the command.
 ///
 /// # Errors
@@ -19,7 +22,7 @@ pub async fn run(args: IncrementArgs) -> anyhow::Result<ExitCode> {
     let schema = &table.schema;
     ensure!(
         schema.has_counters(),
-        "table {} has no counters: use a table such as dunlin.counts",
+        "table {} has no counters: use a table such as {COUNTERS_TABLE}",
         schema.name
     );
     let key = table.parse_key(&args.key)?;
@@ -54,7 +57,7 @@ pub fn repeat_advice(option: &str) -> String {
 
 #[derive(Args, Debug)]
 #[command(
-    mut_arg("table", |table| table.default_value("dunlin.counts")),
+    mut_arg("table", |table| table.default_value(COUNTERS_TABLE)),
     after_help = "Examples: dunlin increment views\n          dunlin increment stock -3\n          dunlin get views --table counts\n\
     If it is unknown whether the increment has counted, the error gives the --request with which to repeat it.\n\
     --format json gives {\"key\", \"applied\", \"context\"}."

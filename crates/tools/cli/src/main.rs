@@ -11,6 +11,7 @@ mod backup;
 mod bench;
 mod certs;
 mod copy;
+mod create_tables;
 mod document;
 mod get;
 mod increment;
@@ -80,6 +81,7 @@ fn main() -> ExitCode {
         DunlinCommand::Scan(args) => run_client(scan::run(args)),
         DunlinCommand::Watch(args) => run_client(watch::run(args)),
         DunlinCommand::Lock(args) => run_client(lock::run(args)),
+        DunlinCommand::CreateTables(args) => run_client(create_tables::run(args)),
         DunlinCommand::Load(args) => block_on(load::run(args)),
         DunlinCommand::Verify(args) => run_client(verify::run(args)),
         DunlinCommand::Backup(args) => block_on(backup::run(args)),
@@ -195,6 +197,8 @@ enum DunlinCommand {
     Watch(watch::WatchArgs),
     /// Run a command while holding a cluster-wide lock
     Lock(lock::LockArgs),
+    /// Create the default tables that an upgraded cluster lacks: kv, blobs, docs and counts
+    CreateTables(create_tables::CreateTablesArgs),
     /// Load a large CSV or JSON lines file into a table, as SSTables; faster than COPY
     Load(load::LoadArgs),
     /// Check that the cluster holds every key and value of a CSV or JSON lines file

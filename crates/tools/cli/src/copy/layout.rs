@@ -14,6 +14,7 @@ use anyhow::{Context, bail, ensure};
 use dunlin_client::TableSchema;
 use dunlin_cql::Literal;
 use dunlin_cql::syntax::lexer::shorten;
+use dunlin_cql::system::MEMBERS_COLUMN;
 use dunlin_types::display::{format_count, listed};
 use std::collections::BTreeSet;
 use tokio::io::AsyncRead;
@@ -234,6 +235,11 @@ fn json_mapping(copy: &CopyStatement, schema: &TableSchema, head: &[FileRecord])
             }
         }
         has_known_object |= is_known;
+    }
+    // The stored members of documents take the place of their JSON.
+    let has_members = fields.contains(&CopyColumn::Column(MEMBERS_COLUMN.to_owned()));
+    if schema.has_documents && has_members && copy.columns.is_empty() {
+        fields.remove(schema.columns.len() - 1);
     }
     if !has_known_object && !copy.format.skips_unknown {
         refuse_unknown(&Vec::from_iter(unknown), &listed(&fields))?;

@@ -5,6 +5,7 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use dunlin_client::{ColumnKind, ColumnSchema, TableSchema};
 use dunlin_cql::syntax::name::Quoted;
+use dunlin_cql::system::MEMBERS_COLUMN;
 use dunlin_types::ConflictMode;
 use dunlin_types::display::listed;
 
@@ -79,8 +80,7 @@ impl Mapping {
     pub fn of_file(schema: &TableSchema, cells: Vec<Option<CopyColumn>>) -> anyhow::Result<Mapping> {
         let (fields, unnamed, key, statics, regulars) = Default::default();
         let width = cells.len();
-        let has_members =
-            cells.iter().flatten().any(|field| *field.column() == *ColumnSchema::members().name);
+        let has_members = cells.iter().flatten().any(|field| field.column() == MEMBERS_COLUMN);
         let schema = &if has_members { schema.clone().stored() } else { schema.clone() };
         let mut mapping = Mapping {
             schema: schema.clone(),
@@ -148,7 +148,7 @@ impl Mapping {
         let mut field = field.clone();
         let (CopyColumn::Column(name) | CopyColumn::Context(name) | CopyColumn::Ttl(name)) = &mut field;
         if self.schema.has_documents && self.key.iter().all(|(_, column)| *column.name != **name) {
-            *name = ColumnSchema::members().name.to_string();
+            *name = MEMBERS_COLUMN.to_owned();
         }
         field
     }

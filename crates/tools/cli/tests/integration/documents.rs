@@ -155,8 +155,25 @@ fn increment_counts_once_for_each_request_id() {
             ("get 1 --table two", 0, "\\N\t4"),
         ],
     );
-    shell(&node, "DROP TABLE counts");
-    transcript(&node, &[("increment n", 1, "dunlin create-tables")]);
+}
+
+#[test]
+fn missing_default_tables_are_created_and_others_are_kept() {
+    let node = ServerProcess::plain();
+    shell(&node, "DROP TABLE counts; DROP TABLE docs");
+    transcript(
+        &node,
+        &[
+            ("put k v", 0, ""),
+            ("increment n", 1, "dunlin create-tables"),
+            ("create-tables", 0, "keyspace dunlin has the tables kv, blobs, docs and counts"),
+            ("increment n", 0, ""),
+            ("patch a {}", 0, ""),
+            ("get k", 0, "v"),
+        ],
+    );
+    shell(&node, "DROP TABLE docs; CREATE TABLE docs (id int PRIMARY KEY, title text)");
+    transcript(&node, &[("create-tables", 1, "dunlin.docs already exists without documents")]);
 }
 
 #[test]

@@ -142,6 +142,7 @@ fn check_streams(cases: StreamCases) {
             "put" => vec![at(&["put", "alice", "3 apples"], 0)],
             "patch" => vec![at(&["patch", "alice", "{}", "--table", "kv"], 1)],
             "increment" => vec![at(&["increment", "alice", "--table", "kv"], 1)],
+            "create-tables" => vec![Invocation::new(&["create-tables", "--host", "127.0.0.1:1"], 1)],
             "delete" => vec![at(&["delete", "alice"], 0)],
             "renew" => vec![at(&["renew", "bob", "--ttl", "60", "--format", "json"], 0)],
             "scan" => vec![at(&["scan"], 0), at(&["scan", "--format", "json"], 0)],
