@@ -3,11 +3,20 @@
 
 mod access;
 mod bounds;
+mod bytes_only;
+mod counter;
+mod documents;
 mod events;
+mod expiry;
 mod headers;
+mod health;
 mod key;
 mod large;
+mod lease;
+mod listing;
 mod many;
+mod numbers;
+mod query;
 
 use super::session::HttpSession;
 use super::{OriginPolicy, connection};
