@@ -50,8 +50,8 @@ impl ColumnSchema {
 }
 
 impl TableSchema {
-    /// Returns the schema of a table that was created with these columns. It has those of `SELECT *`, which differ in a
-    /// table of documents.
+    /// Returns the schema of a table that was created with these columns. In a table of documents, `document`
+    /// takes the place of [`ColumnSchema::members`].
     pub fn new(name: TableName, columns: Vec<ColumnSchema>, conflicts: ConflictMode) -> TableSchema {
         let mut schema = TableSchema { name, columns, conflicts, has_documents: false };
         let key_length = schema.partition_key().len();

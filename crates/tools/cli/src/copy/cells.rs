@@ -95,6 +95,12 @@ impl RecordCells {
         if self.is_null(i) { Ok("".into()) } else { self.text(i) }
     }
 
+    /// Returns the text of cell `i`, if it is an object in a JSON file.
+    pub fn json_object(&self, i: usize) -> Option<Bytes> {
+        let cell = self.raw.slice(self.spans[i].clone());
+        (self.format.is_json && cell.starts_with(b"{")).then_some(cell)
+    }
+
     /// Returns the stored value of cell `i`; `None` is null.
     ///
     /// # Errors

@@ -60,8 +60,8 @@ impl ParsedRecord {
         let has_row = has_row(mapping, cells)?;
         let has_statics = !mapping.statics.columns.is_empty();
         let partition = &mapping.key[..mapping.schema.partition_key().len()];
-        let statics = || RecordValues::new(cells, partition, &mapping.statics);
-        let row = || RecordValues::new(cells, row_key(mapping, cells), &mapping.regulars);
+        let statics = || RecordValues::new(mapping, cells, partition, &mapping.statics);
+        let row = || RecordValues::new(mapping, cells, row_key(mapping, cells), &mapping.regulars);
         Ok(ParsedRecord {
             statics: has_statics.then(statics).transpose()?,
             row: has_row.then(row).transpose()?,
@@ -71,12 +71,18 @@ impl ParsedRecord {
 
 impl RecordValues {
     fn new(
+        mapping: &Mapping,
         cells: &RecordCells,
         key: &[(usize, ColumnSchema)],
         group: &MappedColumns,
     ) -> anyhow::Result<RecordValues> {
         let literal = |(index, column): &(usize, ColumnSchema)| {
-            cells.value(*index, column).map(|value| CellLiteral { ty: column.ty.clone(), value })
+            let is_document = mapping.schema.has_documents && !column.kind.is_key();
+            let value = match is_document.then(|| cells.json_object(*index)).flatten() {
+                Some(json) => Some(json),
+                None => cells.value(*index, column)?,
+            };
+            Ok(CellLiteral { ty: column.ty.clone(), value })
         };
         let context = group.context.as_ref().map(|(index, _)| cells.text_or_empty(*index)).transpose()?;
         let key = key.iter().map(literal).collect::<anyhow::Result<_>>()?;

@@ -122,6 +122,13 @@ fn documents_come_back_from_an_export() {
     let file = node.dir.path().join("docs.csv");
     check(&["verify", file.to_str().unwrap(), "--table", "docs", "--host", &node.host], 0, "", "");
 
+    // In a JSON file, a document may also be an object.
+    let (listing, file) =
+        (run(&node, "scan --table docs --format json").1, node.dir.path().join("scan.jsonl"));
+    std::fs::write(&file, &listing).unwrap();
+    shell(&node, &format!("TRUNCATE docs; COPY docs FROM '{}'", file.display()));
+    transcript(&node, &[("scan --table docs --format json", 0, listing.trim_end())]);
+
     transcript(&node, &[(r#"patch a {"n":2} --context="#, 0, "")]);
     round_trip("(key, document, CONTEXT(document))", "siblings.csv", "SELECT * FROM docs");
     assert_eq!(shell(&node, "SELECT * FROM docs").0.len(), 3);
