@@ -186,7 +186,7 @@ fn schema_roles_cells_and_siblings_are_copied_once() {
         .map(|node| node.run("DESCRIBE KEYSPACE shop") + &node.rows("SELECT * FROM system.tables").concat());
     assert!(created == wanted && created.contains("sloppy_quorum = true"), "{created}");
     migration
-        .compare("SELECT compaction, comment FROM system_schema.tables WHERE keyspace_name = 'dunlin'", 6);
+        .compare("SELECT compaction, comment FROM system_schema.tables WHERE keyspace_name = 'dunlin'", 8);
     migration.compare("LIST ROLES", 3);
     migration.target.run("LOGIN 'job' 'of the job'");
     assert_eq!(migration.target.rows("SELECT value FROM kv WHERE key = 'cart'"), ["eggs", "milk"]);
