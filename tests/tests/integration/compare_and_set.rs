@@ -89,14 +89,14 @@ async fn conditional_batch_is_applied_only_if_all_conditions_hold() {
 #[tokio::test]
 async fn retry_after_a_lost_reply_gets_the_first_result() {
     let (_dir, cluster, direct) = start(3);
-    let counts = create(&direct, "counts", "k int PRIMARY KEY, n counter", MODES[0]).await;
+    let counts = create(&direct, "tallies", "k int PRIMARY KEY, n counter", MODES[0]).await;
     let leases = create(&direct, "leases", LEASE_COLUMNS, MODES[0]).await;
     // Each write is executed by every node before a reply arrives.
     let proxies = [1, 2, 3].map(|node| lose_first_replies(cluster.client(node)));
     let client = Client::builder().nodes(proxies).discovery(false).timeout(TIMEOUT).build().unwrap();
 
     client.increment(&counts, 1, "n", -1).consistency(Consistency::LocalQuorum).await.unwrap();
-    let add = |key| format!("UPDATE counts SET n = n + 10 WHERE k = {key};");
+    let add = |key| format!("UPDATE tallies SET n = n + 10 WHERE k = {key};");
     client.execute(&add(1)).await.unwrap();
     client.execute(&format!("BEGIN COUNTER BATCH {} {} APPLY BATCH", add(1), add(2))).await.unwrap();
     client.execute(&format!("BEGIN UNLOGGED BATCH {} {} APPLY BATCH", add(1), add(1))).await.unwrap();
@@ -111,7 +111,7 @@ async fn retry_after_a_lost_reply_gets_the_first_result() {
 #[tokio::test]
 async fn increments_count_once_while_a_node_is_killed() {
     let (_dir, mut cluster, client) = start(3);
-    let counts = create(&client, "counts", "k int PRIMARY KEY, n counter", MODES[0]).await;
+    let counts = create(&client, "tallies", "k int PRIMARY KEY, n counter", MODES[0]).await;
     let mut running = JoinSet::new();
     for n in 0..400 {
         let (client, counts) = (client.clone(), counts.clone());
