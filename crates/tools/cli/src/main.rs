@@ -11,7 +11,10 @@ mod backup;
 mod bench;
 mod certs;
 mod copy;
+mod create_tables;
+mod document;
 mod get;
+mod increment;
 mod load;
 mod local;
 mod lock;
@@ -71,11 +74,14 @@ fn main() -> ExitCode {
         }
         DunlinCommand::Get(args) => run_client(get::run(args)),
         DunlinCommand::Put(args) => run_client(oneshot::put(args)),
+        DunlinCommand::Patch(args) => run_client(oneshot::patch(args)),
+        DunlinCommand::Increment(args) => run_client(increment::run(args)),
         DunlinCommand::Delete(args) => run_client(oneshot::delete(args)),
         DunlinCommand::Renew(args) => run_client(oneshot::renew(args)),
         DunlinCommand::Scan(args) => run_client(scan::run(args)),
         DunlinCommand::Watch(args) => run_client(watch::run(args)),
         DunlinCommand::Lock(args) => run_client(lock::run(args)),
+        DunlinCommand::CreateTables(args) => run_client(create_tables::run(args)),
         DunlinCommand::Load(args) => block_on(load::run(args)),
         DunlinCommand::Verify(args) => run_client(verify::run(args)),
         DunlinCommand::Backup(args) => block_on(backup::run(args)),
@@ -100,10 +106,14 @@ fn main() -> ExitCode {
 /// Returns the message for `--port`, for help in place of a value, and for an unknown subcommand that `nodetool` has, such as `status`.
 fn advice(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
     // A script whose value happens to be `--help` must not take it for stored.
-    if error.kind() == ErrorKind::DisplayHelp && arguments.len() > 3 && arguments[1] == "put" {
-        let message = "nothing was stored: put -- before a key or value that looks like an option, or run \
-                       `dunlin put --help` without other arguments";
-        return Some(message.to_owned());
+    let write =
+        arguments.get(1).filter(|name| ["put", "patch", "increment"].iter().any(|write| name == write));
+    if let Some(name) = write.filter(|_| error.kind() == ErrorKind::DisplayHelp && arguments.len() > 3) {
+        return Some(format!(
+            "nothing was stored: put -- before a key or value that looks like an option, or run \
+             `dunlin {} --help` without other arguments",
+            name.display()
+        ));
     }
     if error.kind() == ErrorKind::MissingRequiredArgument && arguments[1] == "server" {
         return Some(server::without_configuration());
@@ -176,6 +186,10 @@ enum DunlinCommand {
     Get(get::GetArgs),
     /// Write one key
     Put(oneshot::PutArgs),
+    /// Add, change or remove members of a JSON document
+    Patch(oneshot::PatchArgs),
+    /// Add to a counter
+    Increment(increment::IncrementArgs),
     /// Delete one key
     Delete(oneshot::DeleteArgs),
     /// Give one key a new time to live, without sending its value
@@ -186,6 +200,8 @@ enum DunlinCommand {
     Watch(watch::WatchArgs),
     /// Run a command while holding a cluster-wide lock
     Lock(lock::LockArgs),
+    /// Create the default tables that an upgraded cluster lacks: kv, blobs, docs and counts
+    CreateTables(create_tables::CreateTablesArgs),
     /// Load a large CSV or JSON lines file into a table, as SSTables; faster than COPY
     Load(load::LoadArgs),
     /// Check that the cluster holds every key and value of a CSV or JSON lines file
@@ -233,6 +249,8 @@ impl DunlinCommand {
             DunlinCommand::Local(args) => args.format,
             DunlinCommand::Get(args) => args.format,
             DunlinCommand::Put(args) => args.format,
+            DunlinCommand::Patch(args) => args.format,
+            DunlinCommand::Increment(args) => args.format,
             DunlinCommand::Delete(args) => args.format,
             DunlinCommand::Renew(args) => args.format,
             DunlinCommand::Scan(args) => args.format,
