@@ -38,7 +38,7 @@ def missing_references():
     sources = "".join(
         file.read_text() for directory in ("crates", "tests/tests") for file in (ROOT / directory).rglob("*.rs")
     )
-    for last_cell in re.findall(r"\| ([^|]*) \|$", (DOCS / "security.md").read_text(), re.M):
+    for last_cell in re.findall(r"\| ([^|]*) \|$", (ROOT / "design/testing/security.md").read_text(), re.M):
         for test in re.findall(r"`(\w+)`", last_cell):
             if f"fn {test}(" not in sources:
                 yield f"security.md cites the test {test}, which does not exist"
