@@ -6,6 +6,7 @@ DUNLIN_BIN_DIR names a directory with built binaries. `. .ci/install nightly` in
 import argparse
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -15,18 +16,36 @@ import jsonschema_rs
 import schemathesis
 from schemathesis.specs.openapi import checks
 
-from tests.support.cluster import ROOT, TIMEOUT, Cluster, Failed, free_network
+from tests.support.cluster import ROOT, TIMEOUT, Cluster, Failed, free_network, wait_until
 
-TABLE_PATH = "/v1/{keyspace}/{table}"
-# The path of each number of key columns.
-PATHS = [TABLE_PATH, TABLE_PATH + "/{key}", TABLE_PATH + "/{key}/{key2}"]
-# The number of key columns of each table.
-TABLES = {"kv": 1, "blobs": 1, "files": 2, "users": 1}
+TABLE = "/v1/{keyspace}/{table}"
+KEY = TABLE + "/{key}"
+COMPOUND = KEY + "/{key2}"
+BLOB = "/v1/dunlin/blobs/{key}"
+DOCUMENT = "/v1/dunlin/docs/{key}"
+MEMBER = DOCUMENT + "/{member}"
+STATEMENT = "/v1/statement"
+# The paths for which requests are generated, with each table.
+TABLES = {
+    "kv": [TABLE, KEY, STATEMENT, "/health", "/v1/openapi.json"],
+    "blobs": [TABLE, BLOB],
+    "files": [TABLE, KEY + "/", COMPOUND],
+    "users": [TABLE, KEY],
+    "counts": [TABLE, KEY],
+    "docs": [TABLE, DOCUMENT, MEMBER, MEMBER + "/{member2}"],
+    "moves": [COMPOUND + "/"],
+}
+# Generated requests that are always rejected, by table and method.
+INVALID = {("counts", "PUT")}
 # The columns of `users` are those of the example in the description. A generated object would rarely have them.
 SCHEMA = """
     CREATE TABLE files (p text, c text, v text, PRIMARY KEY (p, c)) WITH conflicts = 'last_write_wins';
     CREATE TABLE users (id text PRIMARY KEY, age int, tags set<text>) WITH conflicts = 'last_write_wins';
+    CREATE TABLE moves (a text, b text, c text, v double, PRIMARY KEY (a, b, c));
 """
+# A value for a key of each kind.
+VALUES = {"kv/k": "x", "blobs/k": "0xcafe", "files/b/k": "x", "users/7": {"tags": ["x"]}, "docs/k": {"a": {"b": 1}}}
+VALUE_JSON = "application/vnd.dunlin.value+json"
 AS_JSON = {"Accept": "application/json"}
 CONFORMANCE = [
     checks.status_code_conformance,
@@ -36,6 +55,11 @@ CONFORMANCE = [
 ]
 
 
+def match_path(template, path):
+    """Matches a path against one in the description. The groups are its parameters."""
+    return re.fullmatch(re.sub(r"{(\w+)}", r"(?P<\1>[^/]+)", template), path)
+
+
 class Api:
     """Sends chosen requests, for the responses that generated ones rarely get."""
 
@@ -43,12 +67,16 @@ class Api:
         self.schema = schemathesis.openapi.from_url(url)
 
     def call(self, status, method, path, headers=None, body=None, **query):
-        segments = path.split("/")
-        case = self.schema[PATHS[len(segments) - 1]][method].Case(
-            path_parameters=dict(zip(["keyspace", "table", "key", "key2"], ["dunlin", *segments])),
+        """Sends a request for a path within the keyspace `dunlin`, or for one that begins with a slash."""
+        path = path if path.startswith("/") else f"/v1/dunlin/{path}"
+        # A name sorts before a parameter, so the most specific path comes first.
+        template = next(template for template in sorted(self.schema) if match_path(template, path))
+        media_type = VALUE_JSON if method == "PUT" and not template.startswith(DOCUMENT) else "application/json"
+        case = self.schema[template][method].Case(
+            path_parameters=match_path(template, path).groupdict(),
             headers=headers,
             query=query,
-            **({} if body is None else {"body": body, "media_type": "application/json"}),
+            **({} if body is None else {"body": body, "media_type": media_type}),
         )
         response = case.call_and_validate(checks=CONFORMANCE, timeout=TIMEOUT)
         if response.status_code != status:
@@ -70,7 +98,7 @@ class Api:
 
 
 def check_rows(api):
-    for path, value in [("kv/k", "x"), ("blobs/k", "x"), ("files/b/k", "x"), ("users/7", {"tags": ["x"]})]:
+    for path, value in VALUES.items():
         api.call(404, "GET", path)
         api.call(404, "PATCH", path, ttl=600)
         absent = api.call(404, "GET", path, AS_JSON).json()
@@ -78,20 +106,49 @@ def check_rows(api):
         api.call(204, "PUT", path, {"If-None-Match": "*"}, value)
         api.call(412, "PUT", path, {"If-None-Match": "*"}, value)
         api.call(204, "PATCH", path, ttl=600, consistency="ALL")
-        api.call(200, "GET", path)
+        api.call(200, "GET", path, AS_JSON if path == "users/7" else None)
         [etag] = api.call(200, "HEAD", path).headers["etag"]
         row = api.validate("Row", api.call(200, "GET", path, AS_JSON).json())
         api.call(304, "GET", path, {"If-None-Match": etag})
-        api.validate("Page", api.call(200, "GET", path.rpartition("/")[0], limit=1).json())
+        listing = "files/b/" if path.startswith("files") else path.partition("/")[0]
+        api.validate("Page", api.call(200, "GET", listing, limit=1).json())
+        api.call(200, "GET", listing, keys_only="true")
         api.call(200, "POST", path.partition("/")[0], body={"get": [row["key"]]})
 
-        if path in ("kv/k", "blobs/k"):
-            api.call(204, "PUT", path, {"Dunlin-Context": absent["context"]}, "concurrent")
+        if concurrent := {"kv/k": "y", "blobs/k": "0x00", "docs/k": {"a": 1}}.get(path):
+            api.call(204, "PUT", path, {"Dunlin-Context": absent["context"]}, concurrent)
             api.call(300, "GET", path)
             api.call(412, "DELETE", path, {"If-Match": etag})
 
 
+def check_parts(api):
+    """Reads parts of the siblings that `check_rows` has left."""
+    api.call(206, "GET", "blobs/k", {"Range": "bytes=0-0"}, sibling=1)
+    api.call(416, "GET", "blobs/k", {"Range": "bytes=9-"}, sibling=1)
+    api.call(404, "GET", "blobs/k", sibling=2)
+    api.call(300, "GET", "docs/k/a")
+    api.call(204, "PATCH", "docs/k/a", body={"c": [1]})
+    api.call(200, "GET", "docs/k/a/c")
+    api.call(404, "GET", "docs/k/absent")
+    api.call(204, "PATCH", "counts/k", body=2**60 + 1)
+    api.call(200, "GET", "counts/k", AS_JSON)
+
+
+def check_statements(api):
+    for status, statement in [
+        (200, "INSERT INTO users (id) VALUES ('7') IF NOT EXISTS"),
+        (200, "UPDATE kv SET value = 'x' WHERE key = 'written'"),
+        (200, "SELECT * FROM kv"),
+        (200, "DESCRIBE TABLE kv"),
+        (400, "SELEC"),
+        (400, "ALTER TABLE kv WITH compression = 'unknown'"),
+        (409, "CREATE TABLE kv (k int PRIMARY KEY)"),
+    ]:
+        api.call(status, "POST", STATEMENT, body={"statement": statement, "limit": 1})
+
+
 def check_errors(api):
+    api.call(406, "GET", "kv", {"Accept": "application/octet-stream"})
     api.call(400, "GET", "absent/k")
     api.call(400, "PUT", "kv/k", {"Dunlin-Context": "forged"}, "x")
     api.call(403, "GET", "kv/k", {"Origin": "https://other.example"})
@@ -108,24 +165,26 @@ def check_events(api):
         raise Failed(f"the watch lacks {missing}: {changes}")
 
 
-def generate(url, table, examples, directory):
+def generate(api, url, table, examples, directory):
     """Runs schemathesis on one table. Fails also if some kind of request was always rejected."""
-    report, columns = directory / f"{table}.har", TABLES[table]
+    report = directory / f"{table}.har"
     command = [Path(sys.executable).with_name("schemathesis"), "--config-file"]
     command += [Path(__file__).with_name("schemathesis.toml"), "run", url, f"--max-examples={examples}"]
-    command += [f"--report-har-path={report}", *(f"--exclude-path={path}" for path in PATHS[columns + 1 :])]
+    command += [f"--report-har-path={report}", *(f"--include-path={path}" for path in TABLES[table])]
     if subprocess.run(command, cwd=directory, env={**os.environ, "TABLE": table, "PYTHONPATH": ROOT}).returncode:
         raise Failed(f"schemathesis failed on {table}")
 
     executed = [
-        entry["request"]["method"]
+        (entry["request"]["method"], urlsplit(entry["request"]["url"]).path)
         for entry in json.loads(report.read_text())["log"]["entries"]
-        if urlsplit(entry["request"]["url"]).path.startswith(f"/v1/dunlin/{table}")
-        and entry["response"]["status"] in (200, 204, 300, 404, 412)
+        if entry["response"]["status"] in (200, 204, 206, 300, 404, 412)
     ]
-    print(f"{len(executed)} requests were executed on {table}")
-    if missing := {"GET", "HEAD", "PUT", "PATCH", "DELETE", "POST"} - set(executed):
-        raise Failed(f"no generated {missing} was executed on {table}")
+    print(f"{len(executed)} requests were executed with {table}")
+    for template in TABLES[table]:
+        methods = {method for method, path in executed if match_path(template, path)}
+        missing = {method.upper() for method in api.schema[template]} - methods
+        if missing := {method for method in missing if (table, method) not in INVALID}:
+            raise Failed(f"no generated {missing} of {template} was executed with {table}")
 
 
 def main():
@@ -142,13 +201,18 @@ def main():
         api = Api(url)
         api.schema.validate()
         check_rows(api)
+        check_parts(api)
+        check_statements(api)
         check_errors(api)
         check_events(api)
         for table in args.table or TABLES:
-            generate(url, table, args.examples, cluster.dir)
+            generate(api, url, table, args.examples, cluster.dir)
 
         cluster.nodes[2].stop()
         api.call(503, "PUT", "kv/k", body="x", consistency="ALL")
+        cluster.nodes[1].stop()
+        wait_until("the other nodes are down", lambda: not cluster.nodes[0].status_of(cluster.nodes[1])["up"])
+        api.call(503, "GET", "/health")
 
 
 if __name__ == "__main__":

@@ -26,10 +26,11 @@ const CLOSE_TIME: Duration = Duration::from_secs(30);
 const TABLES: [&str; 3] = [
     "files (p int, c text, size double, tags set<text>, PRIMARY KEY (p, c)) WITH conflicts = 'siblings'",
     "latest (a uuid, b blob, v map<int, text>, PRIMARY KEY ((a, b))) WITH conflicts = 'last_write_wins'",
-    "counts (key text PRIMARY KEY, n counter)",
+    "votes (key text PRIMARY KEY, up counter, down counter)",
 ];
 
-/// Requests, each with its status: the method, the path within the keyspace, further headers and the body.
+/// Requests, each with its status: the method, the path (within the keyspace, unless it begins with a slash), further
+/// headers and the body. None changes the schema, because the node would keep every mutation of it.
 const SEEDS: &[(u16, &str, &str, &str, &str)] = &[
     (204, "PUT", "kv/a%2Fb?ttl=600&consistency=ONE", "Idempotency-Key: first\r\n", "milk"),
     (200, "GET", "kv/a/b", "Accept: application/json\r\nIf-None-Match: \"x\"\r\n", ""),
@@ -52,6 +53,40 @@ const SEEDS: &[(u16, &str, &str, &str, &str)] = &[
     (204, "PUT", "latest/123e4567-e89b-12d3-a456-426614174000/0xcafe", "", r#"{"1": "x"}"#),
     (404, "GET", "counts/c", "Authorization: Basic YTpi\r\n", ""),
     (403, "OPTIONS", "kv/c", "Origin: https://shop.example\r\nAccess-Control-Request-Method: PUT\r\n", ""),
+    (204, "PUT", "kv/c?ttl=9", "If-Match: *\r\n", "renewed"),
+    (204, "PUT", "blobs/j", "Content-Type: application/vnd.dunlin.value+json\r\n", r#""0x00ff22""#),
+    (206, "GET", "blobs/j?sibling=0", "Range: bytes=1-\r\n", ""),
+    (200, "GET", "kv/c", "Range: bytes=-2\r\nIf-Range: \"x\"\r\n", ""),
+    (416, "GET", "kv/c", "Range: bytes=70-80\r\n", ""),
+    (406, "GET", "files/1/a/b", "Accept: application/octet-stream\r\n", ""),
+    (200, "GET", "files/1?prefix=a&start=a%2Fc&reverse=true&keys_only=true", "", ""),
+    (204, "PATCH", "counts/c?consistency=ONE", "Idempotency-Key: add\r\n", "9007199254740993"),
+    (204, "PATCH", "votes/v", "", r#"{"up": 1, "down": "-2"}"#),
+    (200, "POST", "counts", "", r#"{"get": ["c"]}"#),
+    (204, "DELETE", "counts/c", "", ""),
+    (204, "PUT", "docs/d", "", r#"{"cart": {"milk": 1, "a/b~": [1.50, null]}, "": "\u00e9"}"#),
+    (204, "PATCH", "docs/d?ttl=600", "", r#"{"cart": {"milk": null, "eggs": {"count": 6}}}"#),
+    (200, "GET", "docs/d/cart/a%2Fb~", "", ""),
+    (204, "PUT", "docs/d/cart/eggs", "Dunlin-Context:\r\n", "true"),
+    (300, "GET", "docs/d", "", ""),
+    (204, "PATCH", "docs/d/cart", "If-Match: *\r\n", r#"{"eggs": {"size": "L"}}"#),
+    (204, "DELETE", "docs/d/cart/eggs", "Idempotency-Key: remove\r\n", ""),
+    (200, "GET", "docs/d?watch", "", ""),
+    (200, "GET", "/health?consistency=LOCAL_QUORUM", "", ""),
+];
+
+/// Requests to `/v1/statement`, each with its status: the statement, and the other members of the body.
+const STATEMENT_SEEDS: &[(u16, &str, &str)] = &[
+    (200, "INSERT INTO files (p, c, tags) VALUES (?, ?, ?) IF NOT EXISTS", r#""values": [1, "a/b", ["x"]]"#),
+    (200, "SELECT JSON * FROM files WHERE p = :p AND c >= :c", r#""values": {"p": 1, "c": ""}, "limit": 1"#),
+    (200, "UPDATE docs SET document[?] = ? WHERE key = 's'", r#""values": ["/a/~1", "[1]"]"#),
+    (
+        200,
+        "BEGIN COUNTER BATCH UPDATE counts SET value = value + ? WHERE key = 's'; APPLY BATCH",
+        r#""values": ["7"]"#,
+    ),
+    (200, "WATCH * FROM kv USING SINCE NOW", r#""page": null"#),
+    (400, "SELECT * FROM kv", r#""page": "AQAA""#),
 ];
 
 thread_local! {
@@ -87,15 +122,22 @@ pub fn connection(data: &[u8]) {
     }
 }
 
-/// Returns the [`SEEDS`], after checking on a new node that each has its status.
+/// Returns the [`SEEDS`] and [`STATEMENT_SEEDS`], after checking on a new node that each has its status.
 pub fn seeds() -> Vec<Vec<u8>> {
     let (node, mut seeds) = (SingleNode::start(), Vec::new());
-    for (expected, method, path, headers, body) in SEEDS {
-        let request =
-            format!("{method} /v1/dunlin/{path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n{body}");
+    let mut add = |expected: u16, method: &str, path: &str, headers: &str, body: &str| {
+        let keyspace = if path.starts_with('/') { "" } else { "/v1/dunlin/" };
+        let request = format!("{method} {keyspace}{path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n{body}");
         let response = node.exchange(request.as_bytes());
-        assert_eq!(status(&response), *expected, "{request}: {}", response.escape_ascii());
+        assert_eq!(status(&response), expected, "{request}: {}", response.escape_ascii());
         seeds.push(request.into_bytes());
+    };
+    for &(expected, method, path, headers, body) in SEEDS {
+        add(expected, method, path, headers, body);
+    }
+    for &(expected, statement, members) in STATEMENT_SEEDS {
+        let body = format!(r#"{{"statement": "{statement}", {members}}}"#);
+        add(expected, "POST", "/v1/statement?keyspace=dunlin", "", &body);
     }
     node.world.close();
     seeds
@@ -117,11 +159,11 @@ fn header(head: &[u8], name: &str) -> Option<String> {
     })
 }
 
-/// Adds the length to a `PUT` or `POST` that declares none, so that a mutation can change the size of its body.
+/// Adds the length to a write that declares none, so that a mutation can change the size of its body.
 fn with_length(data: &[u8]) -> Vec<u8> {
     let Some(end) = find(data, b"\r\n\r\n") else { return data.to_vec() };
     let (head, rest) = data.split_at(end);
-    let has_body = head.starts_with(b"PUT") || head.starts_with(b"POST");
+    let has_body = ["PUT", "POST", "PATCH"].iter().any(|method| head.starts_with(method.as_bytes()));
     if !has_body || header(head, "content-length").or(header(head, "transfer-encoding")).is_some() {
         return data.to_vec();
     }

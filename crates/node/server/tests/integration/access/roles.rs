@@ -1,5 +1,6 @@
 //! The callers of statements in the access matrix.
 
+use super::http::HttpClient;
 use super::statements::Need::{self, Grants, Login, Nothing, Superuser};
 use super::statements::{OBJECTS, entries};
 use super::{SECRET, logged_in, succeed};
@@ -34,10 +35,12 @@ pub async fn check_callers(node: &Node, admin: &mut TextSession) {
         [("granted", logged_in(node, "granted").await), ("team", logged_in(node, "member").await)];
     let (_stop, draining) = watch::channel(false);
     let mut native = connect_natively(node, "plain", draining).await;
+    let mut http = HttpClient::new(node);
     for (template, need) in entries() {
         let statement = template.replace('$', "of_root");
         let anonymous = node.session().execute(&statement).await;
         assert_eq!(anonymous.code(), (need != Nothing).then_some(ErrorCode::Unauthenticated), "{statement}");
+        http.check_statement(None, &statement, 401).await;
         match need {
             // These change the session.
             Nothing => continue,
@@ -45,6 +48,7 @@ pub async fn check_callers(node: &Node, admin: &mut TextSession) {
             Grants(_) | Superuser => {
                 check_denied(&mut plain, &statement).await;
                 check_denied_natively(&mut native, &statement).await;
+                http.check_statement(Some("plain"), &statement, 403).await;
             }
         }
         for (grantee, session) in &mut grantees {
