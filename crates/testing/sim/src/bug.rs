@@ -251,6 +251,12 @@ bugs! {
     RenewalTakesDot => 17,
     /// The context that a write returns covers the cells of a conflict that its client has not seen.
     WholeContextReturned => 17,
+    /// The removal of an object from a document leaves the members below it.
+    RemovalLeavesMembers => 17,
+    /// A removal from a document also takes the members that its context has not seen.
+    RemovalTakesUnseen => 17,
+    /// A merge patch replaces the whole document.
+    PatchAppliedAsPut => 17,
     /// An acceptor votes for a proposal below its promise.
     PromiseBroken => 19,
     /// A new proposer omits the pending changes that it finds.
@@ -277,6 +283,12 @@ bugs! {
     HedgeGetsNewId => 20,
     /// Remote acceptors keep one register for all shards of a counter.
     ShardsShareRegister => 20,
+    /// A node that has restarted continues its earlier runs of increments, of which it may have lost the last.
+    RunContinuedAfterRestart => 20,
+    /// The deletion of a counter takes an ordinary dot, which the next increment of its node covers.
+    DeletionDotInVector => 20,
+    /// The deletion of a counter is a tombstone without offsets.
+    OffsetsOmitted => 20,
     /// A replica does not report to watchers the records that it got by repair or streaming.
     RepairUnreported => 22,
     /// A replica reports no changes to the watchers of a table that was loaded.
@@ -312,6 +324,11 @@ bugs! {
 }
 
 impl Bug {
+    /// Returns whether only a scripted test detects the bug, because random runs hardly ever have the history for it.
+    pub fn needs_script(self) -> bool {
+        self == Bug::DeletionDotInVector
+    }
+
     /// Looks up a bug by its variant name, ignoring case.
     pub fn by_name(name: &str) -> Option<Bug> {
         Bug::ALL.iter().copied().find(|bug| bug.to_string().eq_ignore_ascii_case(name))

@@ -18,6 +18,7 @@ mod final_state;
 mod focus_options;
 pub mod large;
 pub mod log_check;
+mod merging_options;
 mod native;
 pub mod options;
 pub mod oracle;

@@ -5,7 +5,8 @@ use crate::bug::Bug;
 use crate::fault_kinds::{DATA_LOSS_KINDS, KINDS, WORKER_PORTS};
 use crate::random::RandomPurpose;
 use crate::table_options::{
-    SimAbsence, SimCollections, SimConditions, SimFocus, SimIndexes, SimPlaces, SimTableOptions,
+    PlacedTable, SimAbsence, SimCollections, SimConditions, SimFocus, SimIndexes, SimMerging, SimPlaces,
+    SimTableOptions,
 };
 use dunlin_check::oracle::{ReplicationFactors, TableMode};
 use dunlin_ring::Partitioner;
@@ -62,6 +63,8 @@ pub struct SimOptions {
     pub conditions: Option<SimConditions>,
     /// The table of places, if the run has it.
     pub places: Option<SimPlaces>,
+    /// The tables of documents and of counters that need no majority, if the run has any.
+    pub merging: Option<SimMerging>,
     /// Number of clients that follow the run's tables with `WATCH`.
     pub watchers: usize,
     /// The secondary indexes, if the run has any.
@@ -219,6 +222,7 @@ impl SimOptions {
             collections: None,
             conditions: None,
             places: None,
+            merging: None,
             watchers: 0,
             indexes: None,
             focus: None,
@@ -358,6 +362,16 @@ impl SimOptions {
         self.conditions.is_none_or(|table| table.has_main_table)
     }
 
+    /// Returns the tables of the run whose every cell is checked.
+    pub fn placed_tables(&self) -> impl Iterator<Item = PlacedTable> + use<> {
+        let tables = [
+            self.places.map(|_| PlacedTable::Places),
+            self.merging.filter(|tables| tables.has_documents).map(|_| PlacedTable::Documents),
+            self.merging.filter(|tables| tables.has_counts).map(|_| PlacedTable::Counts),
+        ];
+        tables.into_iter().flatten()
+    }
+
     /// Returns whether the partitions of the main table share their tokens in groups of four.
     pub fn has_colliding_keys(&self) -> bool {
         self.partitioner == Partitioner::Murmur3 && self.seed % 5 == 2
@@ -428,7 +442,7 @@ impl SimOptions {
         let cold = if self.cold_data { ", cold data" } else { "" };
         let kinds: Vec<&str> = self.fault_kinds.iter().map(|kind| KINDS[*kind]).collect();
         format!(
-            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}{colliding}, {} faults of [{}], {:?}, collections {:?}, conditions {:?}, places {:?}, {} watchers, indexes {:?}, focus {:?}, absence {:?}, grace period {} s",
+            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}{colliding}, {} faults of [{}], {:?}, collections {:?}, conditions {:?}, places {:?}, merging {:?}, {} watchers, indexes {:?}, focus {:?}, absence {:?}, grace period {} s",
             self.nodes,
             self.joiners,
             self.workers,
@@ -448,6 +462,7 @@ impl SimOptions {
             self.collections,
             self.conditions,
             self.places,
+            self.merging,
             self.watchers,
             self.indexes,
             self.focus,

@@ -72,6 +72,10 @@ pub enum RandomPurpose {
     Places,
     /// The times of a rolling upgrade.
     Upgrade,
+    /// Decision whether the run has documents, and counters that need no majority.
+    HasMerging,
+    /// Options of a short run with those.
+    MergingFocus,
 }
 
 impl From<RandomPurpose> for u64 {
@@ -112,6 +116,8 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::TopologyFocus => (59, 0),
             RandomPurpose::Places => (60, 0),
             RandomPurpose::Upgrade => (61, 0),
+            RandomPurpose::HasMerging => (62, 0),
+            RandomPurpose::MergingFocus => (63, 0),
         };
         kind << 32 | u64::from(number)
     }

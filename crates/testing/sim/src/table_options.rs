@@ -85,9 +85,42 @@ pub struct SimPlaces {
     pub upgrades: bool,
 }
 
-impl SimPlaces {
-    /// Number of clients of the table.
-    pub const CLIENTS: u32 = 3;
+/// The tables of documents and of counters that need no majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SimMerging {
+    /// Whether the run has the table of documents.
+    pub has_documents: bool,
+    /// Whether the run has the table of counters.
+    pub has_counts: bool,
+    /// Whether only writes to replicas fail, so that every lookup of a request id meets its level.
+    pub is_calm: bool,
+}
+
+/// A `siblings` table whose every cell is checked, and which has clients of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PlacedTable {
+    /// Two columns and a map.
+    Places,
+    /// JSON documents.
+    Documents,
+    /// Counters that need no majority.
+    Counts,
+}
+
+impl PlacedTable {
+    /// Returns the name of the table.
+    pub fn name(self) -> &'static str {
+        match self {
+            PlacedTable::Places => "places",
+            PlacedTable::Documents => "documents",
+            PlacedTable::Counts => "counts",
+        }
+    }
+
+    /// Returns the number of its clients.
+    pub fn clients(self) -> u32 {
+        if self == PlacedTable::Places { 3 } else { 2 }
+    }
 }
 
 /// Table of the registers and leases.
@@ -218,6 +251,8 @@ pub enum TablePreset {
     Topology,
     /// Whole and partial writes of rows with siblings, in a short run. Some have an upgrade, or topology changes.
     Places,
+    /// Documents, and counters that need no majority, in a very short run. Some have topology changes.
+    Merging,
 }
 
 impl TablePreset {
@@ -235,7 +270,9 @@ impl TablePreset {
     /// Returns the options for a seed.
     pub fn options(self, seed: u64) -> SimTableOptions {
         match self {
-            TablePreset::Basic | TablePreset::Paxos | TablePreset::Places => SimTableOptions::default(),
+            TablePreset::Basic | TablePreset::Paxos | TablePreset::Places | TablePreset::Merging => {
+                SimTableOptions::default()
+            }
             TablePreset::Scalar
             | TablePreset::Collections
             | TablePreset::Conditions

@@ -436,7 +436,7 @@ fn determinism(start: u64, seeds: u64, print: bool) -> ExitCode {
 fn find_planted(start: u64, seeds: u64, only: Option<&str>, jobs: usize) -> anyhow::Result<ExitCode> {
     let only = only.map(|name| Bug::by_name(name).ok_or_else(|| no_such_bug(name))).transpose()?;
     let mut missed = 0;
-    for bug in Bug::ALL.iter().copied().filter(|bug| only.is_none_or(|only| only == *bug)) {
+    for bug in Bug::ALL.iter().copied().filter(|bug| only.map_or(!bug.needs_script(), |only| only == *bug)) {
         let watch = SimStopwatch::start();
         // For each oracle: the number of seeds until it detected the bug, and its message.
         let mut caught: BTreeMap<u8, (u64, String)> = BTreeMap::new();

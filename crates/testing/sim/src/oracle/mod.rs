@@ -1,8 +1,9 @@
-//! Checkers of batches, slices, collections, conditional statements, watchers and liveness, which only the simulator
+//! Checkers of batches, slices, collections, documents, conditional statements, watchers and liveness, which only the simulator
 //! needs. They build on the history of single keys and its checker, [`dunlin_check::oracle`].
 
 mod batch;
 mod carts;
+pub mod documents;
 mod elements;
 pub mod linearizability;
 mod liveness;

@@ -100,6 +100,13 @@ pub fn rewrite_statement(bug: Bug, text: &str, is_write: bool, copies: u32, now:
         Bug::RequestIdIgnored | Bug::ReceiptIgnored | Bug::IncrementRepeated => {
             rewrite(text, " AND REQUEST", |_| String::new())
         }
+        Bug::RemovalLeavesMembers if text.starts_with("DELETE document[") => {
+            text.replacen("document[", "\"$members\"[", 1).replacen("']", "/']", 1)
+        }
+        Bug::RemovalTakesUnseen if text.starts_with("DELETE document[") => {
+            rewrite(text, " AND CONTEXT", |_| String::new())
+        }
+        Bug::PatchAppliedAsPut => text.replace("document = document +", "document ="),
         Bug::TtlIgnored => rewrite(text, " AND TTL", |_| String::new()),
         Bug::ExpiresWithoutTtl if text.starts_with("INSERT") && !text.contains("TTL") => {
             with_level(&|level| format!("{level} AND TTL 1"))

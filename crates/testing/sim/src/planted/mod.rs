@@ -1,12 +1,13 @@
 //! Planted bugs, which prove that the checkers detect real faults.
 //!
 //! They are injected where the simulator connects to a node: in client requests and responses (`edge`), in
-//! internode messages (`wire`, `partitions`, `paxos`, `places`, `watch`, `indexes`, `moving`) and their handling (`handler`,
+//! internode messages (`wire`, `partitions`, `paxos`, `places`, `merging`, `watch`, `indexes`, `moving`) and their handling (`handler`,
 //! `updates`), and in the node's configuration and disk (`node`). The production code contains none of them.
 
 pub mod edge;
 pub(crate) mod handler;
 mod indexes;
+mod merging;
 mod moving;
 pub(crate) mod node;
 mod partitions;
@@ -20,7 +21,7 @@ pub(crate) mod wire;
 use crate::bug::Bug;
 use crate::fault_kinds::KINDS;
 use crate::options::{LONG_GC_GRACE_S, Protocols, SimOptions};
-use crate::table_options::{SimClustering, SimConditions, SimFocus, SimIndexes, SimTableOptions};
+use crate::table_options::{SimClustering, SimConditions, SimFocus, SimIndexes, SimMerging, SimTableOptions};
 use dunlin_check::oracle::TableMode;
 use dunlin_testkit::network::NetworkConditions;
 use dunlin_types::Consistency;
@@ -89,6 +90,7 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         _ if places::BUGS.contains(&bug) => {
             SimOptions { sloppy: false, ..under(DIVERGENCE_FAULTS) }.focused_on_places()
         }
+        _ if merging::BUGS.contains(&bug) => merging_options(drawn, bug),
         Bug::TimestampIgnored => SimOptions { mode: TableMode::LastWriteWins, ..drawn },
         Bug::NewerWriteIgnored | Bug::SupersededUnreported => SimOptions {
             mode: TableMode::LastWriteWins,
@@ -99,6 +101,20 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         _ if bug.oracle() >= 22 => watch_options(drawn, bug),
         _ if bug.oracle() >= 19 => paxos_options(drawn, bug),
         _ => storage_options(drawn, bug),
+    }
+}
+
+/// Like [`options`], for the bugs in documents and in counters that need no majority.
+fn merging_options(drawn: SimOptions, bug: Bug) -> SimOptions {
+    let has_counts = bug.oracle() == 20;
+    let merging = Some(SimMerging { has_documents: !has_counts, has_counts, is_calm: false });
+    let options = SimOptions { merging, sloppy: false, ..drawn.focused_on_merging() };
+    match bug {
+        // A slow disk lets increments leave a node before they are durable there.
+        Bug::RunContinuedAfterRestart => {
+            SimOptions { faults: 12, duration: 10 * SECOND, ..with_faults(&options, &["power", "slow-disk"]) }
+        }
+        _ => with_faults(&options, &["isolate", "split"]),
     }
 }
 

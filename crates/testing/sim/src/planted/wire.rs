@@ -2,7 +2,7 @@
 //! response is altered.
 
 use super::node::purge_without_handoff;
-use super::{indexes, moving, partitions, paxos, places, watch};
+use super::{indexes, merging, moving, partitions, paxos, places, watch};
 use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
@@ -92,6 +92,7 @@ impl Transport for BuggyTransport {
             }
             if let Some(node) = node() {
                 paxos::replace_receipt_id(bug, &node, &mut envelope.request);
+                merging::alter_request(bug, &node, &mut envelope.request);
             }
             if let Some(node) = node().filter(|node| paxos::is_replayed(bug, node, &envelope.request)) {
                 let (delay, again) =

@@ -9,10 +9,11 @@ use crate::cluster::{SERVED_ROLLED_BACK, SimCluster};
 use crate::large::LargeRunStep;
 use crate::log_check::WarningCollector;
 use crate::options::Protocols;
+use crate::oracle::documents::check_documents;
 use crate::oracle::linearizability::check_serial;
 use crate::oracle::places::check_places;
 use crate::oracle::{ElementAssumptions, check_elements, check_watchers};
-use crate::table_options::SimCollections;
+use crate::table_options::{PlacedTable, SimCollections};
 use crate::workload::Workload;
 use dunlin_check::oracle::{CheckAssumptions, Rule, Violation, check, check_around};
 use dunlin_testkit::executor::{PreemptionCounts, SimStopReason, SimWorld, UPDATE_REORDERED};
@@ -175,13 +176,18 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     report
 }
 
-/// Checks the histories of the tables of collections and of places, given the assumptions for the main table.
+/// Checks the histories of the tables of collections, places, documents and counts, given the assumptions for the main table.
 fn check_collections(cluster: &SimCluster, workload: &Workload, main: CheckAssumptions) -> Vec<Violation> {
-    let (mut elements, mut places) = (workload.take_elements(), std::mem::take(&mut *workload.places.lock()));
+    let mut elements = workload.take_elements();
+    let [mut places, mut documents, mut counts] =
+        [PlacedTable::Places, PlacedTable::Documents, PlacedTable::Counts]
+            .map(|table| std::mem::take(&mut *workload.placed(table)));
     for window in cluster.undetected_rollbacks() {
         let is_outside = |invoked, completed| completed < window.start || invoked > window.end;
         elements.reads.retain(|read| read.is_converged || is_outside(read.invoked, read.completed));
-        places.reads.retain(|read| read.is_converged || is_outside(read.invoked, read.completed));
+        for history in [&mut places, &mut documents, &mut counts] {
+            history.reads.retain(|read| read.is_converged || is_outside(read.invoked, read.completed));
+        }
     }
     // A schema fault may remove a replica for a while, and one fallback node may stand in for several.
     let replicas = main.copies.iter().sum::<usize>() - usize::from(cluster.options.has_fault("schema"));
@@ -197,7 +203,19 @@ fn check_collections(cluster: &SimCluster, workload: &Workload, main: CheckAssum
             .collections
             .map_or(Nanos::MAX, SimCollections::write_duration_max),
     };
-    [check_elements(&elements, terms), check_places(&places, terms)].concat()
+    let disks_lost = if terms.is_durable { main.disks_lost } else { usize::MAX };
+    let placed = CheckAssumptions { disks_lost, clocks_apart: terms.clocks_apart, ..main };
+    let mut totals = check_places(&counts, placed);
+    for violation in &mut totals {
+        violation.rule = Rule::WRONG_TOTAL;
+    }
+    [
+        check_elements(&elements, terms),
+        check_places(&places, placed),
+        check_documents(&documents, placed),
+        totals,
+    ]
+    .concat()
 }
 
 /// Checks the history of the registers and counters, given the assumptions for the main table.

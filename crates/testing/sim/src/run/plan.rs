@@ -26,7 +26,8 @@ pub struct SimPlan {
 }
 
 impl SimPlan {
-    /// Derives a plan from a seed, with no planted bug. One seed in five has watchers, and one in five indexes.
+    /// Derives a plan from a seed, with no planted bug. One seed in five has watchers, one in five indexes, and one in
+    /// five documents and counters that need no majority.
     pub fn from_seed(seed: u64) -> SimPlan {
         let mut plan = SimPlan::from_preset(seed, TablePreset::draw(seed));
         if SeededRng::new(seed, RandomPurpose::HasWatchers).chance(0.2) {
@@ -34,6 +35,9 @@ impl SimPlan {
         }
         if SeededRng::new(seed, RandomPurpose::HasIndexes).chance(0.2) {
             plan.options = plan.options.with_indexes();
+        }
+        if SeededRng::new(seed, RandomPurpose::HasMerging).chance(0.2) {
+            plan.options = plan.options.with_merging();
         }
         // Paxos state is not purged until the clocks have passed the ballot floors.
         plan.options.is_born_ahead = SeededRng::new(seed, RandomPurpose::BornAhead).chance(0.08)
@@ -71,6 +75,7 @@ impl SimPlan {
         let options = match preset {
             TablePreset::Availability => return SimPlan::for_availability(options),
             TablePreset::Topology => return SimPlan::from_options(options.focused_on_topology()),
+            TablePreset::Merging => return SimPlan::from_options(options.focused_on_merging()),
             TablePreset::Collections => options.with_collections(),
             TablePreset::Conditions => options.with_conditions(),
             TablePreset::Paxos => options.with_only_conditions(),

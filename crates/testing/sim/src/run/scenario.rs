@@ -8,11 +8,10 @@ use crate::final_state::{
 use crate::large::{LargeRun, LargeRunStep};
 use crate::log_check::WarningCollector;
 use crate::repair_cost;
-use crate::table_options::{SimCollections, SimPlaces};
+use crate::table_options::SimCollections;
 use crate::values::unpadded;
 use crate::workload::{
-    ALTERED_TABLE, CARTS_TABLE, COLLECTIONS_TABLE, CartClient, KEYSPACE, PLACES_TABLE, SimClient, TABLE,
-    Workload,
+    ALTERED_TABLE, CARTS_TABLE, COLLECTIONS_TABLE, CartClient, KEYSPACE, SimClient, TABLE, Workload,
 };
 use dunlin_check::oracle::{FinalValues, KeyId, Rule, Violation};
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
@@ -134,9 +133,9 @@ impl Scenario {
             ConvergedTable::wait_for(cluster, COLLECTIONS_TABLE).await?;
             operator().compare_final_scans().await?;
         }
-        if cluster.options.places.is_some() {
-            ConvergedTable::wait_for(cluster, PLACES_TABLE).await?;
-            operator().read_final_places().await?;
+        for table in cluster.options.placed_tables() {
+            ConvergedTable::wait_for(cluster, table.name()).await?;
+            operator().read_final_rows(table).await?;
         }
         if cluster.options.expiring > 0.0 {
             cluster.wait_until_trimmed(HEAL_WITHIN).await?;
@@ -218,11 +217,11 @@ impl Scenario {
                 self.compact_in_turn(COLLECTIONS_TABLE);
             }
         }
-        if options.places.is_some() {
-            for _ in 0..SimPlaces::CLIENTS {
-                self.start_client("places", extra().change_places());
+        for table in options.placed_tables() {
+            for _ in 0..table.clients() {
+                self.start_client(table.name(), extra().change_rows(table));
             }
-            self.compact_in_turn(PLACES_TABLE);
+            self.compact_in_turn(table.name());
         }
         if let Some(indexes) = options.indexes {
             self.cluster.world.spawn_client("index changes", extra().change_indexes(indexes));

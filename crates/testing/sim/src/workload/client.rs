@@ -46,6 +46,11 @@ impl SimClient {
         }
     }
 
+    /// Makes this a client of the text protocol, whose responses have contexts and every sibling.
+    pub(super) fn use_text_protocol(&mut self) {
+        self.is_native = false;
+    }
+
     /// Creates the workload's keyspace, tables and role, retrying failed statements.
     ///
     /// # Errors

@@ -9,6 +9,8 @@ mod batches;
 mod carts;
 mod cells;
 mod client;
+mod counts;
+mod documents;
 mod element_text;
 mod elements;
 mod filters;
@@ -19,6 +21,8 @@ mod moved_table;
 mod moving;
 mod old_rows;
 mod pipeline;
+mod place_change;
+mod placed;
 mod places;
 mod query;
 mod ranges;
@@ -48,11 +52,12 @@ use crate::options::SimOptions;
 use crate::oracle::linearizability::history::SerialHistory;
 use crate::oracle::places::PlaceHistory;
 use crate::oracle::{AtomicBatch, CartHistory, ElementHistory, WatchHistory};
+use crate::table_options::PlacedTable;
 use dunlin_check::oracle::{KeyId, RunHistory};
 use dunlin_types::schema::IndexId;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{Consistency, Key};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use serial_log::SerialLog;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -73,8 +78,6 @@ pub const REINSERTED_TABLE: &str = "reinserted";
 pub const CARTS_TABLE: &str = "carts";
 /// Table with collections, which is also queried with filters.
 pub const COLLECTIONS_TABLE: &str = "collections";
-/// Table whose every cell is checked against the rule of `siblings` tables.
-pub const PLACES_TABLE: &str = "places";
 
 /// State shared by all clients of a run.
 pub struct Workload {
@@ -83,7 +86,8 @@ pub struct Workload {
     history: Mutex<RunHistory>,
     pub(crate) carts: Mutex<CartHistory>,
     elements: Mutex<ElementHistory>,
-    pub(crate) places: Mutex<PlaceHistory>,
+    /// The history of each [`PlacedTable`].
+    placed: [Mutex<PlaceHistory>; 3],
     serial: Mutex<SerialLog>,
     /// Histories of the watchers that have finished.
     watchers: Mutex<Vec<WatchHistory>>,
@@ -114,7 +118,7 @@ impl Workload {
             history: Mutex::default(),
             carts: Mutex::default(),
             elements: Mutex::default(),
-            places: Mutex::default(),
+            placed: Default::default(),
             serial: Mutex::default(),
             watchers: Mutex::default(),
             timestamps: Mutex::default(),
@@ -184,6 +188,11 @@ impl Workload {
     /// Calls `f` with exclusive access to the history.
     pub fn with_history<R>(&self, f: impl FnOnce(&mut RunHistory) -> R) -> R {
         f(&mut self.history.lock())
+    }
+
+    /// Locks the history of a table.
+    pub(crate) fn placed(&self, table: PlacedTable) -> MutexGuard<'_, PlaceHistory> {
+        self.placed[table as usize].lock()
     }
 
     /// Removes and returns the history of [`COLLECTIONS_TABLE`].

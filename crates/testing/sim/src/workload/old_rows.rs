@@ -2,8 +2,9 @@
 
 use super::client::SimClient;
 use super::places::ROWS;
-use super::{KEYSPACE, PLACES_TABLE, RECONNECT, SimRow};
+use super::{KEYSPACE, RECONNECT, SimRow};
 use crate::oracle::places::{Place, PlacedWrite};
+use crate::table_options::PlacedTable;
 use bytes::Bytes;
 use dunlin_check::oracle::{KeyId, WriteOutcome};
 use dunlin_cql::value::ordered::encode_ordered;
@@ -51,7 +52,7 @@ impl SimClient {
     pub async fn store_old_rows(mut self) {
         for row in 0..ROWS {
             let sets = vec![Place::Column('a'), Place::Column('b'), Place::Element(0)];
-            let (invoked, id) = (self.now(), self.workload.places.lock().writes.len());
+            let (invoked, id) = (self.now(), self.workload.placed(PlacedTable::Places).writes.len());
             let mut outcome = WriteOutcome::Unknown;
             let mut record = None;
             for _ in 0..ATTEMPTS_MAX {
@@ -62,14 +63,14 @@ impl SimClient {
                 self.cluster.world.sleep(RECONNECT).await;
             }
             let seen = Some(Default::default());
-            let write = PlacedWrite { row, changes: sets.clone(), sets, seen, ttl: None, invoked, outcome };
-            self.workload.places.lock().writes.push(write);
+            let write = PlacedWrite { seen, outcome, ..PlacedWrite::new(row, sets.clone(), sets, invoked) };
+            self.workload.placed(PlacedTable::Places).writes.push(write);
         }
     }
 
     async fn store_old_row(&mut self, row: KeyId, id: usize, record: &mut Option<Record>) -> Option<()> {
         let running = self.node()?;
-        let table = running.node.view().schema.table(KEYSPACE, PLACES_TABLE)?.clone();
+        let table = running.node.view().schema.table(KEYSPACE, PlacedTable::Places.name())?.clone();
         if record.is_none() {
             *record = concurrent_updates(&table, id, running.node.runtime.wall());
         }

@@ -2,12 +2,12 @@
 
 use super::rows::{SimRow, parse_id};
 use super::{
-    ALTERED_TABLE, BATCHES_TABLE, CARTS_TABLE, CELLS_TABLE, KEYSPACE, PIPELINE_TABLE, PLACES_TABLE,
-    REINSERTED_TABLE, SIDE_TABLE, TABLE, element_text, index_text,
+    ALTERED_TABLE, BATCHES_TABLE, CARTS_TABLE, CELLS_TABLE, KEYSPACE, PIPELINE_TABLE, REINSERTED_TABLE,
+    SIDE_TABLE, TABLE, element_text, index_text,
 };
 use crate::native::{PASSWORD, ROLE};
 use crate::options::{Protocols, SimOptions};
-use crate::table_options::{REGISTERS_TABLE, SimConditions};
+use crate::table_options::{PlacedTable, REGISTERS_TABLE, SimConditions};
 use crate::values::unpadded;
 use dunlin_check::oracle::{KeyId, ReplicationFactors, WriteId, WriteOutcome};
 use dunlin_cql::{Body, CqlReply};
@@ -113,7 +113,7 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
     )];
     statements.extend(options.has_main_table().then_some(main));
     statements.extend(options.checks_liveness.then(|| table(CARTS_TABLE, "v text")));
-    statements.extend(options.places.map(|_| table(PLACES_TABLE, "a text, b text, m map<int, text>")));
+    statements.extend(options.placed_tables().map(|table| placed_schema(table, *gc_grace_s)));
     if !options.is_short() {
         statements.push(table(PIPELINE_TABLE, "a text, b text"));
         statements.extend(options.has_rows().then(|| table(CELLS_TABLE, &(CELLS.join(" text, ") + " text"))));
@@ -136,6 +136,20 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
         statements.extend(indexes.map(|(index, form)| index.create(form)));
     }
     statements
+}
+
+/// Returns the statement that creates a table whose every cell is checked.
+fn placed_schema(table: PlacedTable, gc_grace_s: u64) -> String {
+    let columns = match table {
+        PlacedTable::Places => "a text, b text, m map<int, text>",
+        PlacedTable::Documents => "\"$members\" map<text, text>",
+        PlacedTable::Counts => "n counter",
+    };
+    format!(
+        "CREATE TABLE IF NOT EXISTS {KEYSPACE}.{} (k text PRIMARY KEY, {columns}) \
+         WITH conflicts = 'siblings' AND gc_grace_seconds = {gc_grace_s};",
+        table.name()
+    )
 }
 
 /// Returns a further table option that selects time windows of a length.

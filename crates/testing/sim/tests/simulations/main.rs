@@ -17,6 +17,7 @@ mod expiry;
 mod horizons;
 mod large;
 mod lone;
+mod merging;
 mod oracles;
 mod partitions;
 mod paxos;

@@ -1,6 +1,7 @@
 //! Tests of the simulator's own checkers, on hand-written histories.
 
 mod batch;
+mod documents;
 mod elements;
 mod linearizability;
 mod liveness;
