@@ -10,11 +10,13 @@
 //! are not later. Merging removes what tombstones cover, so a reader only has to test whether a cell is live.
 
 mod cells;
+pub mod counter;
 mod encode;
 mod folded;
 pub mod list;
 mod merge;
 mod raw;
+mod removals;
 mod write;
 
 pub use cells::{Row, RowCell};
@@ -23,3 +25,4 @@ pub(super) use encode::{AsRawCell, encode_insert, encode_sorted, put_insert};
 pub(super) use merge::{merge_encoded, overwrites};
 pub(in crate::record) use raw::shared_prefix;
 pub use raw::{RawCell, RawColumn, RawElements, RawRow, is_single_cell, single_cell};
+pub(in crate::record) use removals::Removals;
