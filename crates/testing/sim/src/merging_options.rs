@@ -26,8 +26,8 @@ const OTHER_KINDS: [(&str, f64); 17] = [
     ("clean-restart", 0.2),
     ("failed-sync", 0.1),
     ("clock-jump", 0.1),
-    ("restore", 0.2),
-    ("rollback", 0.2),
+    ("restore", 0.3),
+    ("rollback", 0.3),
     ("rollback-part", 0.1),
     ("flip-log", 0.1),
 ];
@@ -36,7 +36,8 @@ impl SimOptions {
     /// Adds both tables, and changes nothing else. A sloppy keyspace gets no counters.
     #[must_use]
     pub fn with_merging(self) -> SimOptions {
-        let merging = SimMerging { has_documents: true, has_counts: !self.sloppy, is_calm: false };
+        let merging =
+            SimMerging { has_documents: true, has_counts: !self.sloppy, is_alone: false, is_calm: false };
         SimOptions { merging: Some(merging), ..self }
     }
 
@@ -56,24 +57,29 @@ impl SimOptions {
 
         let variant = if self.planted.is_some() { u64::MAX } else { rng.below(40) };
         let is_calm = matches!(variant, 5 | 6);
+        let tables = SimMerging { has_documents: true, has_counts: true, is_alone: true, is_calm };
         match variant {
             0 => {
-                let options = self.focused_on_topology();
-                return SimOptions { clients: 0, conditions: None, ..options }.with_merging();
+                return SimOptions {
+                    merging: Some(tables),
+                    clients: 0,
+                    conditions: None,
+                    ..self.focused_on_topology()
+                };
             }
             1..5 => {
                 let changes = ["join", "join", "leave", "leave", "replace", "remove"];
                 focus.topology_change = Some(self.draw_small_cluster(&mut rng, &changes));
                 kinds.extend(focus.topology_change);
-                (self.joiners, self.faults) = (1, self.faults / 2);
+                (self.joiners, self.vnodes, self.faults) = (1, 16, self.faults / 2 + 1);
             }
             _ if is_calm => (kinds, self.buggify, focus.request_fault_percent) = (vec!["compact"], false, 30),
             7 | 8 => (self.nodes, self.sloppy) = (4, true),
-            9..13 => self.nodes = 4,
+            9..12 => self.nodes = 4,
             _ => {}
         }
         SimOptions {
-            merging: Some(SimMerging { has_documents: true, has_counts: !self.sloppy, is_calm }),
+            merging: Some(SimMerging { has_counts: !self.sloppy, ..tables }),
             focus: Some(focus),
             fault_kinds: (0..KINDS.len()).filter(|kind| kinds.contains(&KINDS[*kind])).collect(),
             ..self
@@ -88,7 +94,7 @@ impl SimOptions {
             replicas: [3, 0],
             joiners: 0,
             workers: 1..=rng.pick(&[1, 1, 1, 2]),
-            vnodes: 16,
+            vnodes: 4,
             seed_lists: SeedLists::Same,
 
             gc_grace_s: rng.pick(&[0, 0, 1, LONG_GC_GRACE_S]),
@@ -97,7 +103,7 @@ impl SimOptions {
 
             clients: 0,
             clients_use: Protocols::Text,
-            think_time: rng.between(40, 160) * MILLISECOND,
+            think_time: rng.between(60, 200) * MILLISECOND,
             expiring: 0.0,
             write_levels: levels,
             read_levels: vec![(Consistency::Quorum, 6), (Consistency::One, 3), (Consistency::All, 1)],

@@ -360,6 +360,7 @@ impl SimOptions {
     /// Returns whether the run has the main table.
     pub fn has_main_table(&self) -> bool {
         self.conditions.is_none_or(|table| table.has_main_table)
+            && self.merging.is_none_or(|tables| !tables.is_alone)
     }
 
     /// Returns the tables of the run whose every cell is checked.

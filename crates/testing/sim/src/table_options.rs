@@ -92,6 +92,8 @@ pub struct SimMerging {
     pub has_documents: bool,
     /// Whether the run has the table of counters.
     pub has_counts: bool,
+    /// Whether the run has no other table, not even the default ones, whose repair would be much of its cost.
+    pub is_alone: bool,
     /// Whether only writes to replicas fail, so that every lookup of a request id meets its level.
     pub is_calm: bool,
 }

@@ -107,13 +107,21 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
 /// Like [`options`], for the bugs in documents and in counters that need no majority.
 fn merging_options(drawn: SimOptions, bug: Bug) -> SimOptions {
     let has_counts = bug.oracle() == 20;
-    let merging = Some(SimMerging { has_documents: !has_counts, has_counts, is_calm: false });
+    let merging = Some(SimMerging { has_documents: !has_counts, has_counts, is_alone: true, is_calm: false });
     let options = SimOptions { merging, sloppy: false, ..drawn.focused_on_merging() };
     match bug {
-        // A slow disk lets increments leave a node before they are durable there.
-        Bug::RunContinuedAfterRestart => {
-            SimOptions { faults: 12, duration: 10 * SECOND, ..with_faults(&options, &["power", "slow-disk"]) }
-        }
+        // A slow disk lets increments leave a node before they are durable there. Nothing but a write brings them back.
+        Bug::RunContinuedAfterRestart => SimOptions {
+            focus: Some(SimFocus::default()),
+            write_levels: vec![(Consistency::Quorum, 1)],
+            read_levels: vec![(Consistency::One, 1)],
+            gc_grace_s: 0,
+            repair_interval_s: 20,
+            think_time: 20 * MILLISECOND,
+            faults: 16,
+            duration: 12 * SECOND,
+            ..with_faults(&options, &["power", "slow-disk"])
+        },
         _ => with_faults(&options, &["isolate", "split"]),
     }
 }

@@ -8,7 +8,7 @@ use crate::final_state::{
 use crate::large::{LargeRun, LargeRunStep};
 use crate::log_check::WarningCollector;
 use crate::repair_cost;
-use crate::table_options::SimCollections;
+use crate::table_options::{PlacedTable, SimCollections, SimConditions};
 use crate::values::unpadded;
 use crate::workload::{
     ALTERED_TABLE, CARTS_TABLE, COLLECTIONS_TABLE, CartClient, KEYSPACE, SimClient, TABLE, Workload,
@@ -66,8 +66,9 @@ impl Scenario {
             let Some(workload) = &*shared_workload.lock() else { return Vec::new() };
             workload.keys().into_iter().map(|key| workload.row(key).stored_key()).collect()
         };
-        let only_table = cluster.options.conditions.filter(|table| !table.has_main_table);
-        let inspected = only_table.and_then(|table| table.names().next()).unwrap_or(TABLE);
+        let serial_tables = cluster.options.conditions.into_iter().flat_map(SimConditions::names);
+        let other = serial_tables.chain(cluster.options.placed_tables().map(PlacedTable::name)).next();
+        let inspected = other.filter(|_| !cluster.options.has_main_table()).unwrap_or(TABLE);
         world.spawn_on_driver("inspector", cluster.clone().inspect((KEYSPACE, inspected), keys));
         if cluster.options.is_born_ahead {
             cluster.set_clocks_ahead();

@@ -111,6 +111,9 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
         "CREATE KEYSPACE IF NOT EXISTS {KEYSPACE} WITH replication = {} AND sloppy_quorum = {sloppy};",
         replication(*copies)
     )];
+    if options.merging.is_some_and(|tables| tables.is_alone) {
+        statements.insert(0, "DROP KEYSPACE IF EXISTS dunlin;".to_owned());
+    }
     statements.extend(options.has_main_table().then_some(main));
     statements.extend(options.checks_liveness.then(|| table(CARTS_TABLE, "v text")));
     statements.extend(options.placed_tables().map(|table| placed_schema(table, *gc_grace_s)));
