@@ -151,8 +151,35 @@ pub fn plan(options: &SimOptions) -> Vec<PlannedFault> {
         [plan_random_faults(options), plan_worker_ports(options), plan_gray_failures(options)].concat()
     };
     planned.extend(plan_doubling(options));
+    if options.merging.is_some_and(|tables| tables.is_alone) {
+        planned.iter_mut().for_each(bring_forward);
+        planned.extend(plan_lost_syncs(options));
+    }
     planned.sort_by_key(|planned| planned.at);
     planned
+}
+
+/// Moves a fault into the first half of a very short run. Older data is then put back in time, and the rest of the run
+/// can repair and purge.
+fn bring_forward(planned: &mut PlannedFault) {
+    planned.at /= 2;
+    if let SimFault::Restore { after, .. } | SimFault::Rollback { after, .. } = &mut planned.fault {
+        *after /= 3;
+    }
+}
+
+/// If disks may hang, cuts the power of a machine whose disk does, once for every 5 s of the run. It loses the writes that it
+/// has sent meanwhile.
+fn plan_lost_syncs(options: &SimOptions) -> Vec<PlannedFault> {
+    let count = if options.has_fault("hung-disk") { (options.duration / (5 * SECOND)).max(1) } else { 0 };
+    let pair = |number: u64| {
+        let (machine, at) = (number as u32 % options.nodes, SECOND / 2 + number * 3 * SECOND);
+        [
+            PlannedFault { at, fault: SimFault::HungDisk { machine, lasts: SECOND / 2 } },
+            PlannedFault { at: at + SECOND * 2 / 5, fault: SimFault::Power { machine, lasts: SECOND } },
+        ]
+    };
+    (0..count).flat_map(pair).collect()
 }
 
 fn plan_random_faults(options: &SimOptions) -> Vec<PlannedFault> {

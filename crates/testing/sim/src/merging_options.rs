@@ -12,16 +12,17 @@ use dunlin_types::time::{MILLISECOND, SECOND};
 /// Fault kinds that every short run has, unless it is calm.
 const PARTITIONS: [&str; 2] = ["split", "isolate"];
 /// Further fault kinds, each with the share of those runs that have it.
-const OTHER_KINDS: [(&str, f64); 17] = [
+const OTHER_KINDS: [(&str, f64); 18] = [
     ("one-way", 0.5),
     ("cut", 0.5),
     ("loss", 0.4),
     ("delay", 0.4),
     ("pause", 0.3),
-    ("slow-disk", 0.5),
-    ("power", 0.6),
+    ("slow-disk", 0.3),
+    ("hung-disk", 0.15),
+    ("power", 0.3),
     ("kill", 0.3),
-    ("power-at-operation", 0.2),
+    ("power-at-operation", 0.6),
     ("power-all", 0.1),
     ("clean-restart", 0.2),
     ("failed-sync", 0.1),
@@ -41,8 +42,8 @@ impl SimOptions {
         SimOptions { merging: Some(merging), ..self }
     }
 
-    /// Makes this a very short run with dense faults, whose clients use only those tables. One in eight changes the
-    /// topology, a fifth of them while a member is absent. One in twenty is calm.
+    /// Makes this a very short run with dense faults, whose clients use only those tables. One in ten changes the
+    /// topology, a tenth of them while a member is absent. One in twenty is calm.
     #[must_use]
     pub fn focused_on_merging(mut self) -> SimOptions {
         let mut rng = SeededRng::new(self.seed, RandomPurpose::MergingFocus);
@@ -55,8 +56,8 @@ impl SimOptions {
             topology_change: None,
         };
 
-        let variant = if self.planted.is_some() { u64::MAX } else { rng.below(40) };
-        let is_calm = matches!(variant, 5 | 6);
+        let variant = if self.planted.is_some() { u64::MAX } else { rng.below(100) };
+        let is_calm = matches!(variant, 10..15);
         let tables = SimMerging { has_documents: true, has_counts: true, is_alone: true, is_calm };
         match variant {
             0 => {
@@ -67,15 +68,15 @@ impl SimOptions {
                     ..self.focused_on_topology()
                 };
             }
-            1..5 => {
+            1..10 => {
                 let changes = ["join", "join", "leave", "leave", "replace", "remove"];
                 focus.topology_change = Some(self.draw_small_cluster(&mut rng, &changes));
                 kinds.extend(focus.topology_change);
                 (self.joiners, self.vnodes, self.faults) = (1, 16, self.faults / 2 + 1);
             }
             _ if is_calm => (kinds, self.buggify, focus.request_fault_percent) = (vec!["compact"], false, 30),
-            7 | 8 => (self.nodes, self.sloppy) = (4, true),
-            9..12 => self.nodes = 4,
+            15..20 => (self.nodes, self.sloppy) = (4, true),
+            20..26 => self.nodes = 4,
             _ => {}
         }
         SimOptions {
@@ -99,17 +100,17 @@ impl SimOptions {
 
             gc_grace_s: rng.pick(&[0, 0, 1, LONG_GC_GRACE_S]),
             purge_margin_s: 1,
-            repair_interval_s: 2,
+            repair_interval_s: 1,
 
             clients: 0,
             clients_use: Protocols::Text,
-            think_time: rng.between(60, 200) * MILLISECOND,
+            think_time: rng.between(80, 220) * MILLISECOND,
             expiring: 0.0,
             write_levels: levels,
             read_levels: vec![(Consistency::Quorum, 6), (Consistency::One, 3), (Consistency::All, 1)],
 
             duration: rng.between(4, 8) * SECOND,
-            faults: rng.between(3, 8),
+            faults: rng.between(2, 6),
             data_loss_machines: 1,
             network_conditions: NetworkConditions {
                 delay_max: rng.between(3, 30) * MILLISECOND,

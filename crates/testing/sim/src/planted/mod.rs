@@ -110,17 +110,16 @@ fn merging_options(drawn: SimOptions, bug: Bug) -> SimOptions {
     let merging = Some(SimMerging { has_documents: !has_counts, has_counts, is_alone: true, is_calm: false });
     let options = SimOptions { merging, sloppy: false, ..drawn.focused_on_merging() };
     match bug {
-        // A slow disk lets increments leave a node before they are durable there. Nothing but a write brings them back.
+        // Only a write brings back the increments that a node has lost.
         Bug::RunContinuedAfterRestart => SimOptions {
-            focus: Some(SimFocus::default()),
+            focus: Some(SimFocus { request_fault_percent: 1, withholds_hints: true, topology_change: None }),
             write_levels: vec![(Consistency::Quorum, 1)],
             read_levels: vec![(Consistency::One, 1)],
             gc_grace_s: 0,
             repair_interval_s: 20,
             think_time: 20 * MILLISECOND,
-            faults: 16,
-            duration: 12 * SECOND,
-            ..with_faults(&options, &["power", "slow-disk"])
+            duration: 16 * SECOND,
+            ..with_faults(&options, &["hung-disk"])
         },
         _ => with_faults(&options, &["isolate", "split"]),
     }

@@ -3,11 +3,15 @@
 
 use super::client::SimClient;
 use super::place_change::HeldContext;
-use super::{FINAL_ATTEMPTS_MAX, FINAL_LEVELS, RECONNECT, places};
+use super::rows::SimRow;
+use super::{FINAL_ATTEMPTS_MAX, FINAL_LEVELS, KEYSPACE, RECONNECT, places};
+use crate::cluster::RunningNode;
+use crate::oracle::places::PlacedWrite;
 use crate::table_options::PlacedTable;
-use dunlin_check::oracle::{KeyId, Rule, Violation};
-use dunlin_types::Consistency;
+use dunlin_check::oracle::{KeyId, Rule, Violation, WriteOutcome};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_types::time::{MILLISECOND, SECOND};
+use dunlin_types::{Consistency, KeyRef};
 use std::collections::BTreeMap;
 
 /// Number of contexts that a client keeps for each row.
@@ -23,6 +27,7 @@ impl SimClient {
         let mut tokens = BTreeMap::<KeyId, Vec<HeldContext>>::new();
         while !self.workload.is_over() {
             let row = self.draw_placed_row(table);
+            self.note_if_purged(table, row);
             let tokens = tokens.entry(row).or_default();
             self.workload.enter();
             let token = match (self.rng.below(200), table) {
@@ -69,6 +74,25 @@ impl SimClient {
             }
         }
         Ok(())
+    }
+
+    /// Counts an event if no running node has a record of a row, although a write of it was acknowledged.
+    fn note_if_purged(&self, table: PlacedTable, row: KeyId) {
+        let key = SimRow::Unclustered(row.to_string()).stored_key();
+        let lacks_row = |running: RunningNode| {
+            let view = running.node.view();
+            let def = view.schema.table(KEYSPACE, table.name())?;
+            let at = KeyRef::new(def.id, view.read_layout()?.token(def, &key), &key);
+            Some(self.cluster.world.exempt(|| running.node.store.engine().get(at)).ok()?.is_none())
+        };
+        let is_written =
+            |write: &PlacedWrite| write.row == row && matches!(write.outcome, WriteOutcome::Acknowledged(_));
+        if row + 2 < self.rows_used(table)
+            && self.workload.placed(table).writes.iter().any(is_written)
+            && self.cluster.running_all().into_iter().all(|running| lacks_row(running) == Some(true))
+        {
+            self.cluster.world.trace_event("purged row used again", &[]);
+        }
     }
 
     fn rows_used(&self, table: PlacedTable) -> KeyId {
