@@ -33,15 +33,15 @@ pub struct FeaturesBench {
 }
 
 /// One kind of request for each key, and its rate in each round.
-struct Workload {
+struct TimedRequests {
     name: &'static str,
     exchanges: Vec<Exchange>,
     rate: Measurements,
 }
 
-impl Workload {
-    fn new(name: &'static str, exchange: impl Fn(usize) -> Exchange) -> Workload {
-        Workload { name, exchanges: (0..KEYS).map(exchange).collect(), rate: Measurements::default() }
+impl TimedRequests {
+    fn new(name: &'static str, exchange: impl Fn(usize) -> Exchange) -> TimedRequests {
+        TimedRequests { name, exchanges: (0..KEYS).map(exchange).collect(), rate: Measurements::default() }
     }
 }
 
@@ -56,12 +56,12 @@ impl FeaturesBench {
 
         let text = String::from_utf8(random_text(KEYS + MEMBERS * MEMBER_VALUE_BYTES)?)?;
         let (preparations, mut pairs) = workloads(&text);
-        for Workload { name, exchanges, .. } in &preparations {
+        for TimedRequests { name, exchanges, .. } in &preparations {
             generator.run(exchanges, Duration::ZERO).context(*name)?;
         }
         for round in 0..=usize::from(self.rounds) {
             for (pair, turn) in (0..pairs.len()).flat_map(|pair| [(pair, 0), (pair, 1)]) {
-                let Workload { name, exchanges, rate } = &mut pairs[pair][(round + turn) % 2];
+                let TimedRequests { name, exchanges, rate } = &mut pairs[pair][(round + turn) % 2];
                 let load = generator.run(exchanges, Duration::from_secs(self.seconds)).context(*name)?;
                 if round > 0 {
                     rate.push(load.latencies_ms.0.len() as f64 / load.seconds);
@@ -80,7 +80,7 @@ impl FeaturesBench {
 }
 
 /// Returns the requests that create the keys, and the pairs to compare. All values are parts of `text`.
-fn workloads(text: &str) -> ([Workload; 2], [[Workload; 2]; 3]) {
+fn workloads(text: &str) -> ([TimedRequests; 2], [[TimedRequests; 2]; 3]) {
     let path = |table: &str, key: usize| format!("/v1/dunlin/{table}/key{key:09}");
     let member = |key: usize, at: usize| {
         (format!("member{at:02}"), json!(text[key + at * MEMBER_VALUE_BYTES..][..MEMBER_VALUE_BYTES]))
@@ -96,27 +96,31 @@ fn workloads(text: &str) -> ([Workload; 2], [[Workload; 2]; 3]) {
     };
 
     let preparations = [
-        Workload::new("put of a document", |key| Exchange::write("PUT", &path("docs", key), &document(key))),
-        Workload::new("put of a value", |key| Exchange::write("PUT", &path("kv", key), value(key))),
+        TimedRequests::new("put of a document", |key| {
+            Exchange::write("PUT", &path("docs", key), &document(key))
+        }),
+        TimedRequests::new("put of a value", |key| Exchange::write("PUT", &path("kv", key), value(key))),
     ];
     let pairs = [
         [
-            Workload::new("patch of one member of 1 kB", |key| {
+            TimedRequests::new("patch of one member of 1 kB", |key| {
                 Exchange::write("PATCH", &path("docs", key), &patch(key))
             }),
-            Workload::new("put of 1 kB", |key| {
+            TimedRequests::new("put of 1 kB", |key| {
                 Exchange::write("PUT", &path("kv", KEYS + key), &document(key))
             }),
         ],
         [
-            Workload::new("increment in `counts`", |key| Exchange::write("PATCH", &path("counts", key), "1")),
-            Workload::new("increment by Paxos", |key| {
+            TimedRequests::new("increment in `counts`", |key| {
+                Exchange::write("PATCH", &path("counts", key), "1")
+            }),
+            TimedRequests::new("increment by Paxos", |key| {
                 Exchange::write("PATCH", &path("paxos_counts", key), "1")
             }),
         ],
         [
-            Workload::new("`SELECT` by key", select),
-            Workload::new("get", |key| {
+            TimedRequests::new("`SELECT` by key", select),
+            TimedRequests::new("get", |key| {
                 Exchange::read("GET", &path("kv", key), "", format!("\n{}", value(key)))
             }),
         ],
