@@ -1,6 +1,7 @@
 //! The names of the built-in keyspaces and tables. The server supplies the rows of the system tables.
 
 pub use dunlin_types::schema::role::SYSTEM_KEYSPACES as KEYSPACES;
+pub use dunlin_types::schema::{DOCUMENT_COLUMN, MEMBERS_COLUMN};
 
 /// The keyspace of the built-in functions, and of the tables that describe the cluster.
 pub const KEYSPACE: &str = "system";
@@ -14,10 +15,6 @@ pub const DEFAULT_BLOB_TABLE: &str = "blobs";
 pub const DEFAULT_DOCUMENT_TABLE: &str = "docs";
 /// The table of counters that every new cluster has in the default keyspace.
 pub const DEFAULT_COUNTER_TABLE: &str = "counts";
-/// The map in which a table of documents stores their members.
-pub const MEMBERS_COLUMN: &str = "$members";
-/// The pseudo-column through which statements read and write that map as JSON.
-pub const DOCUMENT_COLUMN: &str = "document";
 
 /// The statements that give a cluster the default tables which it lacks.
 pub const CREATE_DEFAULT_TABLES: [&str; 4] = [

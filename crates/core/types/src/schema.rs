@@ -26,8 +26,8 @@ pub use column_type::{
 };
 pub use index::{INDEXES_MAX, IndexDef, IndexId, IndexKind, IndexTarget, Similarity, TextOptions};
 pub use table::{
-    Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption, PAXOS_TABLE_SUFFIX, TableDef,
-    TimeWindow,
+    Compaction, Compression, ConflictMode, DOCUMENT_COLUMN, GC_GRACE_DEFAULT_S, KeptOption, MEMBERS_COLUMN,
+    PAXOS_TABLE_SUFFIX, TableDef, TimeWindow,
 };
 
 /// Name of the setting that says whether clients must log in.

@@ -4,7 +4,6 @@
 //! tombstones are purged or incarnations are closed, and `last_write_wins` rows have none. The digest therefore covers
 //! only what a read shows, which neither repair nor compaction changes.
 
-use dunlin_planner::value::document::members_column;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::row::{Row, RowCell, counter};
 use dunlin_types::record::{RemainingCells, SiblingSet};
@@ -106,7 +105,7 @@ impl RowState {
         // then meet it on another replica. The two were not concurrent.
         let is_concurrent = oldest.0.saturating_sub(deleted.0) <= u64::from(table.gc_grace_s) * 1_000_000;
         // The members of a document that survive its deletion are in no conflict with it.
-        let has_deletion = is_concurrent && members_column(table).is_none();
+        let has_deletion = is_concurrent && table.members_column().is_none();
         if has_deletion {
             digest.add(b"deleted");
         }

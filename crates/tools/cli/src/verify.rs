@@ -9,9 +9,11 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use dunlin_client::{ColumnSchema, Connection, SharedText, StatementReply};
 use dunlin_cql::text::cell_text::parse_cell;
+use dunlin_planner::value::document;
 use dunlin_terminal::{ProgressReporter, outln, printable};
 use dunlin_types::display::listed;
 use dunlin_types::limits::SIBLINGS_MAX;
+use dunlin_types::schema::ColumnType;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -142,7 +144,7 @@ impl ExpectedValues {
             is_short: omitted.is_some(),
             select: format!("SELECT {distinct}{selected} FROM {table} WHERE {condition}{limit} USING STRICT"),
             context: record.context.clone(),
-            values: vec![listed(&record.values)],
+            values: vec![listed(record.values.iter().map(|value| as_read(mapping, value)))],
         }
     }
 
@@ -159,6 +161,15 @@ impl ExpectedValues {
             self.values.extend_from_slice(&next.values);
         }
         is_sibling
+    }
+}
+
+/// Returns a value of the file as a read gives it. A document loses its spaces, its nulls and the order of its names.
+fn as_read(mapping: &Mapping, cell: &CellLiteral) -> String {
+    let is_document = mapping.schema.has_documents && cell.ty == ColumnType::Text;
+    match cell.value.as_deref().filter(|_| is_document).and_then(document::as_stored) {
+        Some(json) => CellLiteral { ty: ColumnType::Text, value: Some(json) }.to_string(),
+        None => cell.to_string(),
     }
 }
 

@@ -54,7 +54,7 @@ impl TableSchema {
     /// takes the place of [`ColumnSchema::members`].
     pub fn new(name: TableName, columns: Vec<ColumnSchema>, conflicts: ConflictMode) -> TableSchema {
         let mut schema = TableSchema { name, columns, conflicts, has_documents: false };
-        let key_length = schema.partition_key().len();
+        let key_length = schema.primary_key().len();
         if conflicts == ConflictMode::Siblings && schema.columns[key_length..] == [ColumnSchema::members()] {
             schema.has_documents = true;
             schema.columns[key_length] = ColumnSchema {

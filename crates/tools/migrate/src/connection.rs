@@ -17,6 +17,7 @@ use scylla::errors::{
 };
 use scylla::frame::response::result::ColumnType;
 use scylla::serialize::SerializationError;
+use scylla::serialize::row::SerializeRow;
 use scylla::serialize::value::SerializeValue;
 use scylla::serialize::writers::{CellWriter, WrittenCellProof};
 use scylla::statement::Consistency;
@@ -204,7 +205,32 @@ impl DriverSession {
     }
 
     /// Repeats an idempotent request until it succeeds, fails permanently, or [`RETRY_PERIOD`] has passed.
-    pub async fn retry<T, F>(&self, mut request: impl FnMut() -> F) -> Result<T>
+    pub async fn retry<T, F>(&self, request: impl FnMut() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T, ExecutionError>>,
+    {
+        self.retry_if(|_| true, request).await
+    }
+
+    /// Executes a statement that could take effect twice. It is repeated only after an error that says it was not applied.
+    pub async fn execute_at_most_once(
+        &self,
+        statement: &PreparedStatement,
+        values: impl SerializeRow,
+    ) -> Result<()> {
+        let mut statement = statement.clone();
+        statement.set_is_idempotent(false);
+        let is_not_applied = |error: &ExecutionError| {
+            matches!(server_error(error), Some((DbError::Unavailable { .. } | DbError::Overloaded, _)))
+        };
+        self.retry_if(is_not_applied, || self.session.execute_unpaged(&statement, &values)).await.map(drop)
+    }
+
+    async fn retry_if<T, F>(
+        &self,
+        may_repeat: impl Fn(&ExecutionError) -> bool,
+        mut request: impl FnMut() -> F,
+    ) -> Result<T>
     where
         F: Future<Output = Result<T, ExecutionError>>,
     {
@@ -229,6 +255,10 @@ impl DriverSession {
                 Some((_, message)) => message.clone(),
                 None => error.to_string(),
             };
+            ensure!(
+                may_repeat(&error),
+                "a write to the {side} may have been applied: {message}; when all its nodes are up, run `dunlin migrate verify --repair`"
+            );
             ensure!(started.elapsed() < RETRY_PERIOD, "requests to the {side} keep failing: {message}");
 
             if self.last_warning.get().is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {

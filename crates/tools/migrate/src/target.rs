@@ -120,7 +120,7 @@ impl ClusterPair {
     }
 
     /// Lists the options other than replication in which the target's keyspace or table differs from the source's.
-    /// Every Dunlin cluster starts with a keyspace and two tables, so these exist even on a new target.
+    /// Every Dunlin cluster starts with a keyspace and its default tables, so these exist even on a new target.
     fn kept_options(&self, object: &CatalogObject) -> Option<Vec<String>> {
         let (source, target) = (&self.selected.schema, &self.existing.schema);
         if object.kind == "keyspace" {

@@ -308,7 +308,7 @@ impl<'a> PartWriter<'a> {
         Ok(is_complete)
     }
 
-    /// Adds the difference to a counter. The request id makes a retry count once.
+    /// Adds the difference to a counter. With Paxos, the request id makes a retry count once.
     async fn set_counter(
         &self,
         key: &[Bytes],
@@ -336,6 +336,9 @@ impl<'a> PartWriter<'a> {
                 self.statements.bind(add, [RawParameter::request_id(), difference.into()], key)
             }
         };
+        if self.target.part.table.has_available_counters() {
+            return self.target.cluster.execute_at_most_once(write.0, write.1).await;
+        }
         self.send(vec![write]).await
     }
 

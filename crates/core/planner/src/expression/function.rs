@@ -58,6 +58,8 @@ pub(crate) enum NativeFunction {
     FromJson(MappedAddress),
     /// Takes the map of a document and a JSON pointer. Returns the JSON of that member.
     Document,
+    /// Takes the times of that map's cells and a JSON pointer. Returns the latest time within that member.
+    DocumentTime,
     MaskNull,
     MaskDefault,
     MaskReplace,
@@ -116,7 +118,7 @@ impl Overload {
             | Function::MaskReplace => 0,
             Function::Cast | Function::Arithmetic(_) | Function::Negate | Function::Math(_) => 1,
             Function::Join | Function::Access(_) | Function::Similarity(_) => 1,
-            Function::Collection(_) => 2,
+            Function::Collection(_) | Function::DocumentTime => 2,
             Function::MaskInner | Function::MaskOuter | Function::MaskHash => 4,
             Function::Build | Function::BuildFields | Function::Reinterpret => cost::ELEMENTS_PER_BYTE,
             Function::ToJson | Function::FromJson(_) | Function::Document => cost::JSON_PER_BYTE,
@@ -162,6 +164,9 @@ impl Overload {
             .into(),
             (Function::Document, [map, pointer]) => {
                 return document::to_json(&parameters[0], map.as_ref(), pointer.as_deref());
+            }
+            (Function::DocumentTime, [times, pointer]) => {
+                return document::latest_time(&parameters[0], times.as_ref(), pointer.as_deref());
             }
             (Function::MaskDefault, _) => {
                 let value = mask::default_value(result)?;

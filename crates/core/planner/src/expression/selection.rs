@@ -193,15 +193,6 @@ impl<'a> Typer<'a> {
     pub(super) fn cell_times(&mut self, function: &str, arguments: &[Term]) -> PlanResult<Typed> {
         let [term] = arguments else { return Err(not_a_column(function)) };
         let kind = if function == "ttl" { CellTime::Ttl } else { CellTime::WriteTime };
-        // A document lives as long as its last member, and was written with its latest.
-        if let Term::Column(name) = term
-            && let Some(members) = self.named_members(name)
-        {
-            return match kind {
-                CellTime::Ttl => self.row_ttl(arguments),
-                CellTime::WriteTime => self.cell_times("maxwritetime", &[Term::Column(members.name.clone())]),
-            };
-        }
         let times = times(function, kind, &self.infer_selected(term)?.0)?;
         let (reduction, result) = match function {
             _ if times.1.is_scalar() => return Ok(times),
@@ -219,6 +210,10 @@ fn times(function: &str, kind: CellTime, selected: &ExpressionNode) -> PlanResul
             RowInput::Value(column, _) => column_times(function, kind, column.clone()),
             _ => Err(not_a_column(function)),
         },
+        ExpressionNode::Call(overload, arguments) if overload.function == Function::Document => {
+            let pointer = (arguments[1].clone(), ColumnType::Text);
+            Ok(apply(Function::DocumentTime, vec![times(function, kind, &arguments[0])?, pointer], kind.ty()))
+        }
         ExpressionNode::Call(overload, arguments) => {
             let Function::Access(accessor) = overload.function else { return Err(not_a_column(function)) };
             let whole = times(function, kind, &arguments[0])?;

@@ -10,39 +10,49 @@ mod tests;
 mod write;
 
 pub use read::alternatives;
-pub(crate) use read::to_json;
+pub(crate) use read::{latest_time, to_json};
 pub(crate) use write::{DocumentEdit, edit};
 
 use crate::error::{PlanResult, invalid};
+use crate::meter::Meter;
+use bytes::Bytes;
 use dunlin_cql::limits::DOCUMENT_DEPTH_MAX;
 use dunlin_cql::syntax::lexer::shorten;
-use dunlin_cql::system::{DOCUMENT_COLUMN, MEMBERS_COLUMN};
+use dunlin_cql::system::DOCUMENT_COLUMN;
+use dunlin_cql::value::join_elements;
+use dunlin_cql::value::ordered::decode_next;
+use dunlin_types::TableDef;
+use dunlin_types::mutation::ElementOperation;
+use dunlin_types::record::DOCUMENT_OBJECT as OBJECT;
 use dunlin_types::schema::{ColumnDef, ColumnType};
-use dunlin_types::{ConflictMode, TableDef};
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 const ROOT: &str = "/";
-const OBJECT: &str = "{}";
-
-/// Returns the map of a table that holds documents; `None` for any other table.
-#[inline]
-pub fn members_column(table: &TableDef) -> Option<&ColumnDef> {
-    let [only] = table.regulars() else { return None };
-    let is_map = only.is_multi_cell
-        && only.name == MEMBERS_COLUMN
-        && matches!(&only.ty, ColumnType::Map(entry) if **entry == (ColumnType::Text, ColumnType::Text));
-    (is_map && table.conflicts == ConflictMode::Siblings && table.column(DOCUMENT_COLUMN).is_none())
-        .then_some(only)
-}
 
 /// Returns the map that `name` stands for, if that is the pseudo-column of a table of documents.
 pub(crate) fn named_members<'t>(table: &'t TableDef, name: &str) -> Option<&'t ColumnDef> {
-    members_column(table).filter(|_| name == DOCUMENT_COLUMN)
+    table.members_column().filter(|_| name == DOCUMENT_COLUMN)
 }
 
 /// Returns a name as a part of a JSON pointer.
 pub fn escape_name(name: &str) -> String {
     name.replace('~', "~0").replace('/', "~1")
+}
+
+/// Returns the JSON that a read gives after this has been written as a whole document; `None` if it is not one.
+pub fn as_stored(json: &[u8]) -> Option<Bytes> {
+    let operations =
+        edit(DocumentEdit::Replace, Some(b""), Some(json), usize::MAX, &Meter::unlimited()).ok()?;
+    let mut members = BTreeMap::new();
+    for operation in operations {
+        if let ElementOperation::Set { path, data: Some(value) } = operation {
+            members.insert(decode_next(&ColumnType::Text, &path, &mut 0, 0), Some(value));
+        }
+    }
+    let ty = ColumnType::map(ColumnType::Text, ColumnType::Text);
+    let map = join_elements(&ty, &Vec::from_iter(members.into_iter().flat_map(<[_; 2]>::from)));
+    to_json(&ty, Some(&map), Some(b"")).ok()?
 }
 
 /// Returns the path of a JSON pointer. Fails if that is null, malformed or too deep.

@@ -18,6 +18,10 @@ pub const GC_GRACE_DEFAULT_S: u32 = 864_000;
 /// Number of dropped columns that a table lists. It bounds the size of the schema.
 const DROPPED_COLUMNS_MAX: usize = 256;
 
+/// The map in which a table of documents stores their members.
+pub const MEMBERS_COLUMN: &str = "$members";
+/// The pseudo-column through which statements read and write that map as JSON.
+pub const DOCUMENT_COLUMN: &str = "document";
 /// Suffix that turns a table's name into that of its Paxos table. No name that a user chooses contains `$`.
 pub const PAXOS_TABLE_SUFFIX: &str = "$paxos";
 
@@ -259,6 +263,17 @@ impl TableDef {
     pub fn has_counters(&self) -> bool {
         let dropped = self.dropped_columns.last().map(|(column, _)| column);
         dropped.or(self.columns().last()).is_some_and(|column| column.ty == ColumnType::Counter)
+    }
+
+    /// Returns the map of a table that holds documents; `None` for any other table.
+    #[inline]
+    pub fn members_column(&self) -> Option<&ColumnDef> {
+        let [only] = self.regulars() else { return None };
+        let is_map = only.is_multi_cell
+            && only.name == MEMBERS_COLUMN
+            && matches!(&only.ty, ColumnType::Map(entry) if **entry == (ColumnType::Text, ColumnType::Text));
+        let is_alone = || self.statics().is_empty() && self.column(DOCUMENT_COLUMN).is_none();
+        (is_map && self.conflicts == ConflictMode::Siblings && is_alone()).then_some(only)
     }
 
     /// Returns whether the table has counters that Paxos decides.

@@ -5,7 +5,6 @@ use super::request::{TableRequest, parse_value};
 use super::session::RequestExecutor;
 use bytes::Bytes;
 use dunlin_planner::expression::JsonValues;
-use dunlin_planner::value::document::members_column;
 use dunlin_query::LONG_BYTES;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::{ColumnDef, ColumnType};
@@ -28,7 +27,7 @@ pub(super) async fn row(
             let column = only.clone();
             executor.compute(body.len() >= LONG_BYTES, move || simple_value(&column, &body)).await?
         }
-        _ if members_column(&request.table).is_some() => body,
+        _ if request.table.members_column().is_some() => body,
         _ => return with_json(executor, request, |decoder, body| decoder.row(parse(body)?)).await,
     };
     Ok(vec![BoundValue::Value(value)])
@@ -108,7 +107,7 @@ impl JsonDecoder<'_> {
     pub fn row(&self, json: &RawValue) -> Result<Vec<BoundValue>, HttpProblem> {
         let columns = self.table.regulars();
         let bound = |column, json| Ok(self.value(column, json)?.map_or(BoundValue::Null, BoundValue::Value));
-        if members_column(self.table).is_some() {
+        if self.table.members_column().is_some() {
             return Ok(vec![BoundValue::Value(json.get().to_owned().into())]);
         }
         if let [only] = columns {

@@ -6,7 +6,7 @@ use super::response::JSON;
 use bytes::Bytes;
 use dunlin_cql::limits::{PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX};
 use dunlin_cql::text::cell_text::parse_cell;
-use dunlin_planner::value::document::{escape_name, members_column};
+use dunlin_planner::value::document::escape_name;
 use dunlin_planner::{SessionState, user_table};
 use dunlin_query::ClientServices;
 use dunlin_query::statement::hashed_id;
@@ -77,7 +77,7 @@ impl TableRequest {
 
         let columns = table.primary_key();
         // The last column takes the rest of the path, unless that names a member.
-        let texts_max = if members_column(&table).is_some() { usize::MAX } else { columns.len() };
+        let texts_max = if table.members_column().is_some() { usize::MAX } else { columns.len() };
         let mut texts: Vec<&str> = segments.flat_map(|key| key.splitn(texts_max, '/')).collect();
         // Except in a listing, a final slash is an empty key, so that a script with an unset variable names no other rows.
         let lists = LISTING_PARAMETERS.iter().chain(&["watch"]).any(|name| options.parameter(name).is_some());

@@ -4,7 +4,6 @@ use super::response::BodyBuffer;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
 use dunlin_planner::expression::{JsonNumbers, write_json};
-use dunlin_planner::value::document::members_column;
 use dunlin_query::{QueryError, QueryRows};
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};
@@ -39,6 +38,7 @@ pub(super) struct KeyState<'a> {
 impl<'a> KeyState<'a> {
     /// Combines the result rows of one key, which have the columns of `BoundStatement::read`.
     pub fn new(table: &'a TableDef, rows: impl Iterator<Item = &'a [ReplyCell]>) -> KeyState<'a> {
+        let is_document = table.members_column().is_some();
         let mut state =
             KeyState { table, key: &[], values: Vec::new(), is_deleted: false, ttl_s: Some(0), context: "" };
         for row in rows {
@@ -48,7 +48,9 @@ impl<'a> KeyState<'a> {
             state.context = text_of(&functions[0]);
 
             // A row can outlive its only value, which is then as good as deleted. An empty collection is null too.
-            let is_collection = |column: &ColumnDef| column.is_multi_cell && !column.ty.is_scalar();
+            // So is a member that one alternative of a document lacks.
+            let is_collection =
+                |column: &ColumnDef| column.is_multi_cell && !column.ty.is_scalar() && !is_document;
             let lacks_value = values == [ReplyCell::Null] && !is_collection(&table.regulars()[0]);
             if bytes_of(&functions[1]) == [1] || lacks_value {
                 state.is_deleted = true;
@@ -57,7 +59,10 @@ impl<'a> KeyState<'a> {
             let ttl_s = functions.get(2).and_then(|cell| bytes_of(cell).try_into().ok());
             state.ttl_s =
                 state.ttl_s.zip(ttl_s).map(|(longest, ttl_s)| longest.max(i32::from_be_bytes(ttl_s)));
-            state.values.push(values);
+            // Alternatives may differ only outside the member that was read.
+            if !is_document || !state.values.contains(&values) {
+                state.values.push(values);
+            }
         }
         if state.values.is_empty() {
             state.clear();
@@ -69,23 +74,6 @@ impl<'a> KeyState<'a> {
     pub fn of_read(table: &'a TableDef, key: &'a [ReplyCell], result: &'a ReadResult) -> KeyState<'a> {
         let state = KeyState::new(table, result.rows.iter().map(Vec::as_slice));
         KeyState { key, context: result.context.as_deref().unwrap_or(state.context), ..state }
-    }
-
-    /// Makes this the state of a member, given its value in each alternative of a document. An alternative that lacks the
-    /// member counts as its deletion.
-    pub fn narrow_to_member(&mut self) {
-        let mut distinct = Vec::new();
-        for value in self.values.drain(..) {
-            if value == [ReplyCell::Null] {
-                self.is_deleted = true;
-            } else if !distinct.contains(&value) {
-                distinct.push(value);
-            }
-        }
-        self.values = distinct;
-        if self.values.is_empty() {
-            self.clear();
-        }
     }
 
     /// Makes this the state of a missing key.
@@ -122,7 +110,7 @@ impl<'a> KeyState<'a> {
     pub fn write_value(&self, out: &mut BodyBuffer, value: &[ReplyCell]) -> Result<(), QueryError> {
         if let ([column], [cell]) = (self.table.regulars(), value) {
             return match cell {
-                ReplyCell::Value(_, json) if members_column(self.table).is_some() => out.push(json),
+                ReplyCell::Value(_, json) if self.table.members_column().is_some() => out.push(json),
                 _ => write_column(out, column, cell),
             };
         }

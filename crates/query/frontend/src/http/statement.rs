@@ -5,7 +5,6 @@ use bytes::Bytes;
 use dunlin_cql::prefix_end;
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::system::DOCUMENT_COLUMN;
-use dunlin_planner::value::document::members_column;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use dunlin_types::{BoundValue, TableDef};
 use std::fmt::{Display, Write};
@@ -64,6 +63,10 @@ impl BoundStatement {
         read.push(format_args!(", CONTEXT({0}), DELETED({0})", row_column(table)));
         if let Some(column) = only_value(table) {
             read.push(format_args!(", TTL({})", Quoted(&column.name)));
+        } else if !member.is_empty() {
+            read.push(format_args!(", TTL({DOCUMENT_COLUMN}"));
+            read.member(member);
+            read.push(")");
         } else if !table.has_counters() {
             read.push(format_args!(", ROW_TTL({})", row_column(table)));
         }
@@ -237,7 +240,7 @@ impl BoundStatement {
 
 /// Returns the names of the key and regular columns. That of a document stands for its map.
 fn column_names(table: &TableDef) -> impl Iterator<Item = Quoted<'_>> {
-    let document = members_column(table).map(|_| DOCUMENT_COLUMN);
+    let document = table.members_column().map(|_| DOCUMENT_COLUMN);
     let regulars = table.regulars().iter().map(move |column| document.unwrap_or(&column.name));
     table.primary_key().iter().map(|column| column.name.as_str()).chain(regulars).map(Quoted)
 }

@@ -3,7 +3,6 @@
 
 use super::problem::HttpProblem;
 use super::request::TableRequest;
-use dunlin_planner::value::document::members_column;
 use dunlin_types::schema::ColumnType;
 use hyper::StatusCode;
 use mediatype::names::{BYTERANGES, CHARSET, FORM_DATA, MULTIPART};
@@ -70,7 +69,7 @@ fn misreading(request: &TableRequest, media_type: &MediaType<'_>) -> Option<&'st
         return Some("send the value itself as the body, as `curl -T FILE` does");
     }
 
-    if media_type.subty == "json-patch" && members_column(&request.table).is_some() {
+    if media_type.subty == "json-patch" && request.table.members_column().is_some() {
         return Some("send a merge patch (RFC 7396), such as {\"name\": 1, \"removed\": null}");
     }
 

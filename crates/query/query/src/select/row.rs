@@ -4,7 +4,7 @@ use crate::error::QueryError;
 use crate::row_state::RowState;
 use bytes::Bytes;
 use dunlin_planner::PlanError;
-use dunlin_planner::value::document::{alternatives, members_column};
+use dunlin_planner::value::document::alternatives;
 use dunlin_planner::value::multi_cell::{assemble_block, has_live_element, ordered_cells};
 use dunlin_types::cluster_time::UNCONFIRMED_TIME;
 use dunlin_types::codec::DecodeError;
@@ -186,7 +186,7 @@ impl RowDecoder<'_> {
     ) -> Result<(), DecodeError> {
         // Only a context, a document and several stored rows need the whole record decoded.
         let single = match latest_value(record)? {
-            None if members_column(self.table).is_some() => None,
+            None if self.table.members_column().is_some() => None,
             None => only_sibling(record)?,
             view => view,
         };
@@ -228,7 +228,7 @@ impl RowDecoder<'_> {
 
         // A context covers all siblings, so with one the filter keeps all of them or none.
         let mut siblings = cells.into_rows(self.now);
-        if let Some(members) = members_column(self.table) {
+        if let Some(members) = self.table.members_column() {
             siblings = alternatives(siblings, members.id, self.now);
         }
         let mut ends = SmallVec::<[Micros; 4]>::new();

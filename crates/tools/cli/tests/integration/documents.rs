@@ -122,6 +122,13 @@ fn documents_come_back_from_an_export() {
     let file = node.dir.path().join("docs.csv");
     check(&["verify", file.to_str().unwrap(), "--table", "docs", "--host", &node.host], 0, "", "");
 
+    // A file may write the same document in another way.
+    let spaced = node.dir.path().join("spaced.jsonl");
+    let record =
+        r#"{"key": "a", "document": {"o": {"x": null}, "n": 1, "l": [ null ], "a/b~": {"": "\"\n,"}}}"#;
+    std::fs::write(&spaced, record).unwrap();
+    check(&["verify", spaced.to_str().unwrap(), "--table", "docs", "--host", &node.host], 0, "", "");
+
     // In a JSON file, a document may also be an object.
     let (listing, file) =
         (run(&node, "scan --table docs --format json").1, node.dir.path().join("scan.jsonl"));

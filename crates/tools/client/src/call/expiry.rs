@@ -2,6 +2,7 @@
 
 use crate::schema::{ColumnSchema, TableSchema};
 use dunlin_cql::Literal;
+use dunlin_cql::system::DOCUMENT_COLUMN;
 use dunlin_cql::text::reply::SharedText;
 use dunlin_types::display::listed;
 use dunlin_types::schema::ColumnKind;
@@ -21,9 +22,7 @@ pub(super) fn selectors(schema: &TableSchema, columns: &[ColumnSchema]) -> Vec<S
 
 /// Returns the selector that takes the place of [`selectors`] for the member of a document at a JSON pointer.
 pub(super) fn member_selector(pointer: &str) -> String {
-    // The stored paths of the member and of those within it start with the pointer and `/`, after which comes `0`.
-    let [first, last] = ['/', '0'].map(|end| Literal::Text(format!("{pointer}{end}")));
-    format!("TTL({}[{first}..{last}])", ColumnSchema::members())
+    format!("TTL({DOCUMENT_COLUMN}[{}])", Literal::Text(pointer.to_owned()))
 }
 
 /// Returns the time until a row expires, from the cells of [`selectors`].

@@ -181,9 +181,11 @@ impl<'a> GetCall<'a> {
             warnings: reply.warnings,
         };
 
+        let mut is_lacking_in_one = false;
         for row in reply.rows {
             let mut cells = row.into_iter();
             let lacks_document = schema.has_documents && matches!(cells.as_slice(), [None, ..]);
+            is_lacking_in_one |= lacks_document;
             let value = decode(columns, &mut cells)?.filter(|_| !lacks_document);
             let version = SiblingVersion::decode(schema, &mut cells);
             found.context = version.context.or(found.context);
@@ -202,6 +204,8 @@ impl<'a> GetCall<'a> {
                 }
             }
         }
+        // An alternative of the document that lacks the member is like a deletion of it.
+        found.has_concurrent_deletion |= is_lacking_in_one && !found.values.is_empty();
         Ok(found)
     }
 }

@@ -109,6 +109,28 @@ pub(crate) fn to_json(
     Ok(Some(json.into()))
 }
 
+/// Returns the latest of the write times or TTLs at and below `pointer`, in a map of type `ty` from paths to those. Returns
+/// `None` if there is no such member, or a part of it never expires.
+///
+/// # Errors
+///
+/// Fails if the pointer is invalid.
+pub(crate) fn latest_time(
+    ty: &ColumnType,
+    times: Option<&Bytes>,
+    pointer: Option<&[u8]>,
+) -> PlanResult<Option<Bytes>> {
+    let prefix = path_of(pointer)?;
+    let entries = times.and_then(|times| elements(ty, times)).unwrap_or_default();
+    let is_within = |[path, _]: &&[Option<Bytes>; 2]| {
+        path.as_ref().is_some_and(|path| path.starts_with(prefix.as_bytes()))
+    };
+    let times: Option<Vec<_>> =
+        entries.as_chunks::<2>().0.iter().filter(is_within).map(|[_, time]| time.as_ref()).collect();
+    // The numbers are big-endian, and not negative.
+    Ok(times.and_then(|times| times.into_iter().max().cloned()))
+}
+
 /// Appends a member, given the sorted paths and values at and below it. Its own path has `length` bytes.
 fn write_member(mut members: &[(&str, &str)], length: usize, out: &mut String) {
     if let [(path, value), below @ ..] = members

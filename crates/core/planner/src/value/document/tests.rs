@@ -76,7 +76,7 @@ impl Replica {
     }
 
     fn column(&self) -> &ColumnDef {
-        members_column(&self.table).unwrap()
+        self.table.members_column().unwrap()
     }
 
     /// Applies requests as one batch.
@@ -159,6 +159,13 @@ proptest! {
             prop_assert!(all.read(pointer).iter().any(is_shown), "{} = {} in {:?}", pointer, stored, documents);
         }
     }
+}
+
+#[test]
+fn stored_form_has_sorted_names_and_no_nulls_or_spaces() {
+    let stored = as_stored(br#"{"b": [1, null], "a": {"y": null, "x": 1.50}}"#).unwrap();
+    assert_eq!(stored, r#"{"a":{"x":1.50},"b":[1,null]}"#);
+    assert_eq!(as_stored(b"[1]"), None);
 }
 
 #[test]

@@ -68,7 +68,12 @@ impl SiblingSet {
         (dot, changes): (Dot, &RecordValue),
         (now, horizon): (Micros, Micros),
     ) -> Result<bool, DecodeError> {
-        let own = decode_changes(dot, changes)?;
+        let mut own = decode_changes(dot, changes)?;
+        let is_adjusted =
+            table.members_column().is_some() && self.keep_expiries_of_objects(&mut own, seen, now)?;
+        let adjusted = is_adjusted.then(|| own.to_value(changes.written, dot.actor.host));
+        let changes = adjusted.as_ref().unwrap_or(changes);
+
         let (mut has_rival, mut is_alone) = (false, false);
         self.edit(table, now, &own, |cells, own| {
             let mut removed = Removals::default();

@@ -8,6 +8,7 @@
 //! | `set` | the record, its merge, and writes of whole rows |
 //! | `cell_map` | the cells of writes that may have lost others, each with its dot |
 //! | `change` | partial writes and renewals |
+//! | `objects` | the expiries that a patch of a document keeps |
 //! | `counters` | increments and deletions of counters |
 //! | `layers` | the rows that a read shows |
 //! | `format6` | rows of data format 6, which have copies of the cells of earlier writes |
@@ -17,11 +18,13 @@ mod change;
 mod counters;
 mod format6;
 mod layers;
+mod objects;
 mod set;
 
 pub(super) use cell_map::{MapJoin, join_maps, read_layers};
 pub use change::own_row;
 pub use counters::IncrementError;
 pub use layers::RemainingCells;
+pub use objects::DOCUMENT_OBJECT;
 pub(super) use set::{CopyRank, SIBLINGS_KIND};
 pub use set::{SiblingSet, SiblingValue};

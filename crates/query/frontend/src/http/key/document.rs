@@ -3,7 +3,6 @@
 use crate::http::problem::HttpProblem;
 use crate::http::request::{EntityTags, TableRequest};
 use bytes::Bytes;
-use dunlin_planner::value::document::members_column;
 use hyper::Method;
 
 /// Returns the member, the operator and the JSON of a patch, or of a write to a member; `None` for any other write.
@@ -13,7 +12,7 @@ pub(super) fn edit<'r>(
 ) -> Result<Option<(&'r str, &'static str, Bytes)>, HttpProblem> {
     let TableRequest { table, member, body, .. } = request;
     let is_patch = method == Method::PATCH && (!body.is_empty() || request.parameter("ttl").is_none());
-    if member.is_empty() && !(is_patch && members_column(table).is_some()) {
+    if member.is_empty() && !(is_patch && table.members_column().is_some()) {
         return Ok(None);
     }
 

@@ -30,10 +30,7 @@ pub(in crate::http) async fn read(
     let key = key_cells(&table, &request.key);
     let schema_time = request.schema_time;
     let encode = move |result: &ReadResult, body| {
-        let mut state = KeyState::of_read(&table, &key, result);
-        if options.is_member {
-            state.narrow_to_member();
-        }
+        let state = KeyState::of_read(&table, &key, result);
         let tag = entity_tag(&table, schema_time, state.context, options.wants_row);
         let mut response = options.respond(&state, &tag, body)?;
 

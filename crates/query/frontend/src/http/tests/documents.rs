@@ -46,6 +46,29 @@ fn members_are_read_and_written_by_their_paths() {
 }
 
 #[test]
+fn a_patch_leaves_the_lifetime_of_the_objects_around_its_members() {
+    run(async {
+        let node = node_with(&[CREATE_DEFAULT_TABLES[2]]).await;
+        let mut client = TestHttpClient::connect(&node).await;
+        client.put("docs/login?ttl=60", r#"{"a": 1, "b": {"c": 2}}"#).await;
+        client.expect(204, "PATCH docs/login", &[], r#"{"a": null, "b": {"d": null}}"#).await;
+        client.expect(204, "PATCH docs/kept", &[], r#"{"cart": {}, "offer": {}}"#).await;
+        client.expect(204, "PATCH docs/kept?ttl=60", &[], r#"{"cart": {"tea": 1}}"#).await;
+        client.put("docs/kept/offer?ttl=60", r#"{"code": 7}"#).await;
+
+        for (path, expires) in
+            [("login", true), ("kept", false), ("kept/cart", false), ("kept/cart/tea", true)]
+        {
+            let read = client.get(200, &format!("docs/{path}")).await;
+            assert_eq!(read.headers.contains_key("Dunlin-TTL"), expires, "{path}");
+        }
+        node.advance_wall_clock(std::time::Duration::from_secs(61));
+        client.get(404, "docs/login").await;
+        assert_eq!(client.get(200, "docs/kept").await.body, r#"{"cart":{}}"#);
+    });
+}
+
+#[test]
 fn only_the_members_in_a_conflict_give_300() {
     run(async {
         let mut client = connect().await;

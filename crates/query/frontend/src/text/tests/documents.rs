@@ -96,8 +96,8 @@ fn a_member_outlives_the_object_around_it() {
     run(async {
         let node = TestNode::start().await;
         let mut shell = Shell::open(&node).await;
-        shell.write(r#"UPDATE docs USING TTL 100 SET document += '{"a": {"x": 1}}' @"#).await;
         shell.write(r#"UPDATE docs USING TTL 10 SET document += '{"a": {"y": 2}}' @"#).await;
+        shell.write(r#"UPDATE docs USING TTL 100 SET document += '{"a": {"x": 1}}' @"#).await;
         assert_eq!(shell.execute("SELECT TTL(document) FROM docs @").await, "100");
         node.advance_wall_clock(Duration::from_secs(11));
         assert_eq!(
