@@ -15,6 +15,7 @@ use dunlin_types::{ErrorCode, TableDef};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use hyper::StatusCode;
+use hyper::header::HeaderValue;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,6 +43,11 @@ pub(super) async fn watch(
     request.check_prefix_is_slice()?;
     if !matches!(request.parameter("watch"), None | Some("" | "true" | "1")) {
         return Err(HttpProblem::invalid("parameter watch takes no value, or true"));
+    }
+    if !request.member.is_empty() {
+        return Err(HttpProblem::invalid(
+            "a member cannot be watched: watch its document, without the member's path",
+        ));
     }
     let last_id = request.header("Last-Event-ID")?.filter(|id| !id.is_empty());
     let mut source = EventSource {
@@ -74,7 +80,10 @@ pub(super) async fn watch(
         })
     });
 
-    Ok(response::streamed(StatusCode::OK, EVENT_STREAM, first.chain(later.flatten()).boxed()))
+    let mut response = response::streamed(StatusCode::OK, EVENT_STREAM, first.chain(later.flatten()).boxed());
+    // nginx would hold back the events, and even the status, until they fill its buffer.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    Ok(response)
 }
 
 impl EventSource {

@@ -121,15 +121,16 @@ impl StatementParser<'_> {
             None
         } else if self.is_unlisted_keyword("CONTEXT") {
             Some(self.if_context()?)
-        } else {
-            self.expect_keyword("NOT")?;
+        } else if self.accept_keyword("NOT")? {
             self.expect_keyword("EXISTS")?;
             Some(IfClause::NotExists)
+        } else {
+            Some(self.conditions()?)
         };
 
         let using = self.using()?;
         if condition.is_none() && self.is_unlisted_keyword("IF") {
-            return Err(self.error("IF CONTEXT and IF NOT EXISTS must come before USING"));
+            return Err(self.error("in INSERT, IF must come before USING"));
         }
         Ok(WriteStatement { table, action, condition, using })
     }
@@ -160,21 +161,35 @@ impl StatementParser<'_> {
 
     fn assignment(&mut self) -> ParseResult<(String, ColumnUpdate)> {
         let (column, part) = self.column_with_part()?;
-        let update = if let (None, &TokenKind::Symbol(symbol @ ("+=" | "-="))) = (&part, &self.current.kind) {
-            self.advance()?;
-            if symbol == "+=" {
-                ColumnUpdate::Add(self.term()?)
-            } else {
-                ColumnUpdate::Subtract(self.term()?)
+        let update = if self.advance_if(self.current.kind == TokenKind::Symbol("+="))? {
+            match part {
+                Some(part) => ColumnUpdate::AddToPart(part, self.term()?),
+                None => ColumnUpdate::Add(self.term()?),
             }
+        } else if self.advance_if(part.is_none() && self.current.kind == TokenKind::Symbol("-="))? {
+            ColumnUpdate::Subtract(self.term()?)
         } else {
             self.expect_symbol("=")?;
             match part {
-                Some(part) => ColumnUpdate::SetPart(part, self.term()?),
+                Some(part) => self.assigned_part(&column, part)?,
                 None => self.assigned_value(&column)?,
             }
         };
         Ok((column, update))
+    }
+
+    /// Parses what follows `column[key] =` or `column.field =`.
+    fn assigned_part(&mut self, column: &str, part: ColumnPart) -> ParseResult<ColumnUpdate> {
+        if !self.is_column(column) || self.peek() != TokenKind::Symbol("[") {
+            return Ok(ColumnUpdate::SetPart(part, self.term()?));
+        }
+        if self.column_with_part()?.1.as_ref() != Some(&part) {
+            return Err(
+                self.error("the element must be the same constant on both sides: or write c[key] += value")
+            );
+        }
+        self.expect_symbol("+")?;
+        Ok(ColumnUpdate::AddToPart(part, self.term()?))
     }
 
     /// Parses what follows `column =`: a sum whose first or last operand may be the column itself.
@@ -299,15 +314,20 @@ impl StatementParser<'_> {
         if self.is_unlisted_keyword("NOT") {
             return Err(self.error("IF NOT EXISTS applies only to INSERT: use IF column = null"));
         }
+        self.conditions().map(Some)
+    }
+
+    /// Parses what follows `IF`, unless that is `NOT EXISTS`.
+    fn conditions(&mut self) -> ParseResult<IfClause> {
         // `exists` is not reserved, so it can also name a column.
         if self.is_keyword("EXISTS") && !follows_column(&self.peek()) {
             self.advance()?;
-            return Ok(Some(IfClause::Exists));
+            return Ok(IfClause::Exists);
         }
         if self.is_unlisted_keyword("CONTEXT") && self.peek() == TokenKind::Symbol("(") {
-            return self.if_context().map(Some);
+            return self.if_context();
         }
-        Ok(Some(IfClause::Columns(self.conjunction(COLUMNS_MAX, "conditions", Self::if_condition)?)))
+        Ok(IfClause::Columns(self.conjunction(COLUMNS_MAX, "conditions", Self::if_condition)?))
     }
 
     /// Parses `CONTEXT = token` or `CONTEXT(column) = token`.
