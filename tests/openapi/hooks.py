@@ -2,6 +2,7 @@
 
 import schemathesis
 from hypothesis import strategies
+from schemathesis.core import NOT_SET
 
 # A generated context or token is never valid, and the others apply only in some combinations.
 RARELY_ACCEPTED = {
@@ -62,6 +63,10 @@ def flatmap_case(context, case):
                     getattr(case, location).pop(name, None)
             if case.path == "/v1/statement":
                 case.body = {"statement": statement, "values": [value]}
+            elif case.method == "PATCH" and case.path_parameters.get("table") in ("kv", "files", "users"):
+                # These tables take only renewals.
+                case.query.setdefault("ttl", 600)
+                case.body = NOT_SET
         return case
 
     return strategies.builds(simplified, strategies.booleans(), strategies.sampled_from(STATEMENTS), JSON)

@@ -148,7 +148,7 @@ def check_statements(api):
 
 
 def check_errors(api):
-    api.call(406, "GET", "kv", {"Accept": "application/octet-stream"})
+    api.call(406, "GET", "users/7", {"Accept": "application/octet-stream"})
     api.call(400, "GET", "absent/k")
     api.call(400, "PUT", "kv/k", {"Dunlin-Context": "forged"}, "x")
     api.call(403, "GET", "kv/k", {"Origin": "https://other.example"})
@@ -182,8 +182,8 @@ def generate(api, url, table, examples, directory):
     print(f"{len(executed)} requests were executed with {table}")
     for template in TABLES[table]:
         methods = {method for method, path in executed if match_path(template, path)}
-        missing = {method.upper() for method in api.schema[template]} - methods
-        if missing := {method for method in missing if (table, method) not in INVALID}:
+        described = {method.upper() for method in api.schema[template]} - {"PARAMETERS", "DESCRIPTION"}
+        if missing := {method for method in described - methods if (table, method) not in INVALID}:
             raise Failed(f"no generated {missing} of {template} was executed with {table}")
 
 

@@ -69,7 +69,7 @@ const SEEDS: &[(u16, &str, &str, &str, &str)] = &[
     (200, "GET", "docs/d/cart/a%2Fb~", "", ""),
     (204, "PUT", "docs/d/cart/eggs", "Dunlin-Context:\r\n", "true"),
     (300, "GET", "docs/d", "", ""),
-    (204, "PATCH", "docs/d/cart", "If-Match: *\r\n", r#"{"eggs": {"size": "L"}}"#),
+    (204, "PATCH", "docs/d", "If-Match: *\r\n", r#"{"cart": {"eggs": {"size": "L"}}}"#),
     (204, "DELETE", "docs/d/cart/eggs", "Idempotency-Key: remove\r\n", ""),
     (200, "GET", "docs/d?watch", "", ""),
     (200, "GET", "/health?consistency=LOCAL_QUORUM", "", ""),
