@@ -10,10 +10,17 @@ use dunlin_query::LONG_BYTES;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use dunlin_types::{BoundValue, TableDef};
+use mediatype::names::{APPLICATION, JSON};
+use mediatype::{MediaType, Name};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The type of a body that has the value in JSON, for clients that encode every body. `application/json` cannot mean that,
+/// because it is also the type of JSON that is to be stored as text.
+const VALUE_JSON: MediaType<'_> =
+    MediaType::from_parts(APPLICATION, Name::new_unchecked("vnd.dunlin.value"), Some(JSON), &[]);
 
 /// Returns the regular columns in the body of a `PUT`.
 pub(super) async fn row(
@@ -21,10 +28,13 @@ pub(super) async fn row(
     request: &TableRequest,
 ) -> Result<Vec<BoundValue>, HttpProblem> {
     let body = request.body.clone();
+    let media_type =
+        request.header("Content-Type").ok().flatten().and_then(|text| MediaType::parse(text).ok());
+    let is_json = media_type.is_some_and(|media_type| media_type.essence() == VALUE_JSON);
     let value = match request.table.regulars() {
         [] if body.is_empty() => return Ok(Vec::new()),
-        [only] if only.ty == ColumnType::Blob => body,
-        [only] if only.ty.is_scalar() => {
+        [only] if only.ty == ColumnType::Blob && !is_json => body,
+        [only] if only.ty.is_scalar() && !is_json => {
             let column = only.clone();
             executor.compute(body.len() >= LONG_BYTES, move || simple_value(&column, &body)).await?
         }
