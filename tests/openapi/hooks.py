@@ -1,8 +1,9 @@
 """Makes more of the requests that schemathesis generates reach a table."""
 
+import os
+
 import schemathesis
 from hypothesis import strategies
-from schemathesis.core import NOT_SET
 
 # A generated context or token is never valid, and the others apply only in some combinations.
 RARELY_ACCEPTED = {
@@ -31,8 +32,8 @@ JSON = strategies.recursive(
 )
 
 
-@schemathesis.hook
-def before_load_schema(context, description):
+@schemathesis.hook("before_load_schema")
+def remove_ignored_headers(context, description):
     """Removes `Accept` and `Content-Type`, which OpenAPI ignores as parameters, and only generated clients need."""
     parameters = description["components"]["parameters"]
     for path in description["paths"].values():
@@ -43,6 +44,14 @@ def before_load_schema(context, description):
                     for reference in operation["parameters"]
                     if parameters[reference["$ref"].rpartition("/")[2]]["name"] not in ("Accept", "Content-Type")
                 ]
+
+
+@schemathesis.hook("before_load_schema")
+def remove_patches(context, description):
+    """Removes the body of `PATCH` for the tables in which that is always a renewal."""
+    if os.environ.get("TABLE") in ("kv", "files", "users"):
+        for path in description["paths"].values():
+            path.get("patch", {}).pop("requestBody", None)
 
 
 @schemathesis.hook
@@ -63,10 +72,6 @@ def flatmap_case(context, case):
                     getattr(case, location).pop(name, None)
             if case.path == "/v1/statement":
                 case.body = {"statement": statement, "values": [value]}
-            elif case.method == "PATCH" and case.path_parameters.get("table") in ("kv", "files", "users"):
-                # These tables take only renewals.
-                case.query.setdefault("ttl", 600)
-                case.body = NOT_SET
         return case
 
     return strategies.builds(simplified, strategies.booleans(), strategies.sampled_from(STATEMENTS), JSON)
