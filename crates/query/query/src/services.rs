@@ -226,7 +226,7 @@ pub struct ClientServices {
     /// Proposer that executes conditional statements, counter updates and serial reads.
     pub proposer: Arc<Proposer>,
     /// Coordinator of `WATCH`.
-    pub watch: WatchCoordinator,
+    pub watch: Arc<WatchCoordinator>,
     /// Interface to the rest of the node.
     pub backend: Arc<dyn ClientBackend>,
     /// Timeouts and limits for clients.

@@ -97,10 +97,12 @@ async fn poll_once(
     // Under an outdated definition, a page could advance the token past the values of a new column.
     let page = match (is_current()?, outcome, token) {
         (true, Some(outcome), _) => outcome?,
-        (_, _, Some(token)) => WatchPage { events: Vec::new(), token: token.clone(), is_caught_up: false },
+        (_, _, Some(token)) => {
+            Arc::new(WatchPage { events: Vec::new(), token: token.clone(), is_caught_up: false })
+        }
         (_, _, None) => return Err(outdated_schema()),
     };
-    result_of_page(metering, request, page).await
+    result_of_page(metering, request, &page).await
 }
 
 /// Returns whether a table has been neither truncated nor given other columns. Fails if it was dropped.
@@ -115,7 +117,7 @@ fn is_unchanged(services: &ClientServices, planned: &TableDef) -> Result<bool, Q
 async fn read_page(
     services: &ClientServices,
     WatchOperation { select, since, wait, .. }: &WatchOperation,
-) -> Result<WatchPage, QueryError> {
+) -> Result<Arc<WatchPage>, QueryError> {
     let limit = select.limit.and_then(|rows| u32::try_from(rows).ok());
     let request = WatchRequest {
         table: Arc::clone(&select.table),
@@ -156,7 +158,7 @@ fn scope(services: &ClientServices, select: &SelectOperation) -> Result<WatchSco
 async fn result_of_page(
     metering: &Metering<'_>,
     request: &WatchOperation,
-    WatchPage { events, token, is_caught_up }: WatchPage,
+    WatchPage { events, token, is_caught_up }: &WatchPage,
 ) -> Result<QueryRows, QueryError> {
     let select = &request.select;
     let decoder = RowDecoder {
@@ -172,7 +174,7 @@ async fn result_of_page(
     let fetched: usize = events.iter().map(size).sum();
     metering.count_examined(events.len() as u64);
 
-    for event in &events {
+    for event in events {
         metering.pace_keeping(fetched).await?;
         match event {
             WatchEvent::Reset => result.add_without_key(WatchChange::Reset, None),
@@ -182,8 +184,8 @@ async fn result_of_page(
     }
 
     let page = request.is_paged.then(|| token.clone());
-    let last = if is_caught_up { WatchChange::CaughtUp } else { WatchChange::More };
-    result.add_without_key(last, Some(&token));
+    let last = if *is_caught_up { WatchChange::CaughtUp } else { WatchChange::More };
+    result.add_without_key(last, Some(token));
 
     let selected = select.projection.result_columns().iter().cloned();
     let columns =

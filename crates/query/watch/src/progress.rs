@@ -16,6 +16,8 @@ const TOKEN_MARGIN: Duration = Duration::from_secs(120);
 const LAG_MAX: Duration = Duration::from_secs(30);
 /// Time for which polls do not wait longer for any replica, after one has not responded despite that.
 const LONG_WAIT_PAUSE: Duration = Duration::from_secs(5);
+/// Time after reading a quorum to its end for which a watcher is taken to have no backlog.
+const CURRENT_FOR: Duration = Duration::from_secs(1);
 /// Size in bytes up to which a token lists the ranges that remain to be cleared. Further ones are joined into one.
 const PENDING_BYTES: usize = 1024;
 
@@ -254,9 +256,61 @@ impl WatchProgress {
     /// long before a quorum was, or because of a scan, whose old tombstones are skipped only if all replicas respond.
     pub fn needs_response(&self, host: HostId, now: Micros) -> bool {
         let own = self.replicas.get(&host).map_or(self.started_at, |replica| replica.complete_at);
-        let is_lagging = Duration::from_micros(self.complete_at.0.saturating_sub(own.0)) > LAG_MAX;
-        (is_lagging || self.replicas.values().any(|replica| replica.cursor.scan.is_some()))
+        (self.is_lagging(own) || self.is_scanning())
             && Duration::from_micros(now.0.abs_diff(self.long_wait_failed_at.0)) > LONG_WAIT_PAUSE
+    }
+
+    /// Returns whether a replica that was last read to its end at `complete_at` is far behind a quorum.
+    fn is_lagging(&self, complete_at: Micros) -> bool {
+        Duration::from_micros(self.complete_at.0.saturating_sub(complete_at.0)) > LAG_MAX
+    }
+
+    fn is_scanning(&self) -> bool {
+        self.replicas.values().any(|replica| replica.cursor.scan.is_some())
+    }
+
+    /// Returns whether the watcher has no unfinished scan or range deletion, and probably no backlog at time `now`.
+    pub fn is_current(&self, now: Micros) -> bool {
+        Duration::from_micros(now.0.abs_diff(self.complete_at.0)) <= CURRENT_FOR
+            && self.pending.is_none()
+            && !self.is_scanning()
+    }
+
+    /// Returns this without the positions and times that [`WatchProgress::meet`] combines. It does tell which replicas lag,
+    /// because their cursors may be old enough for a gap.
+    pub fn shape(&self) -> WatchProgress {
+        let mut shape = self.clone();
+        for replica in shape.replicas.values_mut() {
+            (replica.cursor.position, replica.start, replica.ignored) = (0, None, None);
+            replica.complete_at = Micros(self.is_lagging(replica.complete_at).into());
+        }
+        shape.round = 0;
+        [shape.started_at, shape.issued_at, shape.complete_at] = [Micros(0); 3];
+        [shape.owners_changed_at, shape.long_wait_failed_at] = [Micros(0); 2];
+        shape
+    }
+
+    /// Returns a progress that is valid for the watchers of both, because it claims no more than either (invariant W7).
+    /// They must be equal, or have the same [shape](WatchProgress::shape) and no scan.
+    pub fn meet(mut self, other: WatchProgress) -> WatchProgress {
+        for (own, other) in self.replicas.values_mut().zip(other.replicas.values()) {
+            debug_assert!(
+                own == other || (own.cursor.epoch == other.cursor.epoch && own.cursor.scan.is_none()),
+                "invariant W7: only positions of one history are compared"
+            );
+            let position = own.cursor.position.min(other.cursor.position);
+            // Up to the cursor, a watcher that started earlier has the records that a later one does not need.
+            let passed = (self.is_since_now && position > 0).then_some(position);
+            own.start = own.start.max(other.start).min(passed).max(own.start.min(other.start));
+            own.cursor.position = position;
+            own.ignored = own.ignored.max(other.ignored);
+            own.complete_at = own.complete_at.min(other.complete_at);
+        }
+        self.started_at = self.started_at.min(other.started_at);
+        self.complete_at = self.complete_at.min(other.complete_at);
+        self.owners_changed_at = self.owners_changed_at.max(other.owners_changed_at);
+        self.long_wait_failed_at = self.long_wait_failed_at.max(other.long_wait_failed_at);
+        self
     }
 }
 

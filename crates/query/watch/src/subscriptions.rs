@@ -12,7 +12,7 @@ const SUBSCRIPTIONS_MAX: usize = 16_384;
 /// Maximum number of ended polls that wait to be reported to one replica. The subscriptions of others expire.
 const ENDED_MAX: usize = 1024;
 
-/// A coordinator, and the id of one of its polls.
+/// A coordinator, and the id of one of its polls. The polls of a group have one id.
 pub(crate) type Subscriber = (HostId, u64);
 
 /// State of waiting polls, shared by the workers of a node because a call may come to any of them.

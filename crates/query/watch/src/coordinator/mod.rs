@@ -1,23 +1,30 @@
 //! The poll of `WATCH`; see `design/decisions/watch.md`.
 //!
-//! A poll runs rounds until it has something to return. A round reads the changes of every owner (`poll`),
-//! compares the owners' records of the changed keys (`compare`), and turns the new ones into events (`page`).
+//! A poll (`poll`) joins a `group`, which runs rounds until each of its polls has something to return. A round reads the
+//! changes of every owner (`rounds`), compares the owners' records of the changed keys (`compare`), and turns the new
+//! ones into events (`page`).
 
 mod compare;
+mod group;
+mod inbox;
 mod owners;
 mod page;
 mod poll;
+mod rounds;
 
 use crate::replica::WatchReplica;
 use crate::request::WatchResetReason;
 use crate::subscriptions::WatchSubscriptions;
 use dunlin_peers::core::ReplicationCore;
 use dunlin_replication::coordinator::Coordinator;
+use inbox::{GroupInbox, GroupKey};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::sync::Semaphore;
 
-/// Maximum number of polls for which one worker reads at a time. Waiting polls do not count.
+/// Maximum number of groups for which one worker reads at a time. Waiting groups do not count.
 const ROUNDS_MAX: usize = 32;
 
 /// Coordinates the polls of one worker's clients.
@@ -25,6 +32,8 @@ pub struct WatchCoordinator {
     core: Arc<ReplicationCore>,
     coordinator: Coordinator,
     rounds: Semaphore,
+    /// The groups that polls can join.
+    inboxes: Mutex<BTreeMap<GroupKey, GroupInbox>>,
     /// The local replica, which also serves the polls of other nodes.
     pub replica: Arc<WatchReplica>,
     /// Counters of this worker.
@@ -33,23 +42,24 @@ pub struct WatchCoordinator {
 
 impl WatchCoordinator {
     /// Creates the coordinator of a node's main worker.
-    pub fn new(coordinator: Coordinator) -> WatchCoordinator {
+    pub fn new(coordinator: Coordinator) -> Arc<WatchCoordinator> {
         WatchCoordinator::with_subscriptions(coordinator, Arc::default())
     }
 
     /// Creates the coordinator of another worker of the same node.
-    pub fn for_worker(&self, coordinator: Coordinator) -> WatchCoordinator {
+    pub fn for_worker(&self, coordinator: Coordinator) -> Arc<WatchCoordinator> {
         WatchCoordinator::with_subscriptions(coordinator, self.replica.subscriptions.clone())
     }
 
     fn with_subscriptions(
         coordinator: Coordinator,
         subscriptions: Arc<WatchSubscriptions>,
-    ) -> WatchCoordinator {
+    ) -> Arc<WatchCoordinator> {
         let core = coordinator.core().clone();
         let replica = Arc::new(WatchReplica { core: core.clone(), subscriptions });
         let rounds = Semaphore::new(ROUNDS_MAX);
-        WatchCoordinator { core, coordinator, rounds, replica, stats: WatchStats::default() }
+        let (inboxes, stats) = Default::default();
+        Arc::new(WatchCoordinator { core, coordinator, rounds, inboxes, replica, stats })
     }
 }
 
@@ -58,6 +68,8 @@ impl WatchCoordinator {
 pub struct WatchStats {
     /// Polls that are waiting for a change.
     pub polls_waiting: AtomicU64,
+    /// Times that the owners were asked for their changes, for one poll or many.
+    pub rounds: AtomicU64,
     /// Rows that were returned, including deleted ones.
     pub rows_delivered: AtomicU64,
     /// Changes of a replica that were left out, because the watcher already had them.

@@ -148,10 +148,14 @@ impl WatchRound<'_> {
 
     /// Returns the error of a round that cannot be finished.
     pub fn timed_out(&self) -> Box<Failure> {
-        let message = "the changes could not be read in time: poll again with the same token";
-        let error = ClusterError::new(ErrorCode::ReadTimeout, message);
-        Box::new(ClusterError { consistency: Some(self.level), ..error }).into()
+        timed_out(self.level).into()
     }
+}
+
+/// Returns the error of a poll that cannot be finished.
+pub(super) fn timed_out(level: Consistency) -> Box<ClusterError> {
+    let message = "the changes could not be read in time: poll again with the same token";
+    Box::new(ClusterError { consistency: Some(level), ..ClusterError::new(ErrorCode::ReadTimeout, message) })
 }
 
 /// The replicas of a token range in all active layouts; at a local level, those of this data centre.

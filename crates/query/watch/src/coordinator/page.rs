@@ -25,6 +25,23 @@ pub(super) struct RoundResult {
     pub events: Vec<WatchEvent>,
     pub progress: WatchProgress,
     pub is_caught_up: bool,
+    /// The changes that the round has compared.
+    changes: Vec<ReportedChange>,
+    /// For each of the first events, the index of its change. The other events are those of range deletions.
+    origins: Vec<usize>,
+}
+
+impl RoundResult {
+    /// Returns the events that a watcher lacks whose `progress` was ahead of the round's.
+    pub fn events_after(&self, round: &WatchRound<'_>, progress: &WatchProgress) -> Vec<WatchEvent> {
+        let purgeable = round.purgeable_before();
+        let is_new =
+            |change: &ReportedChange| !change.is_redundant(&round.target(change.token), progress, purgeable);
+        let (rows, ranges) = self.events.split_at(self.origins.len());
+        let rows = rows.iter().zip(&self.origins).filter(|(_, origin)| is_new(&self.changes[**origin]));
+        let needs_ranges = self.changes.iter().any(|change| change.is_range_deletion() && is_new(change));
+        rows.map(|(row, _)| row).chain(ranges.iter().filter(|_| needs_ranges)).cloned().collect()
+    }
 }
 
 /// The page that a round is building.
@@ -35,6 +52,8 @@ pub(super) struct WatchPageBuilder<'a> {
     page: PageEvents,
     /// For each change, whether the cursors may pass it.
     handled: Vec<bool>,
+    /// See [`RoundResult::origins`].
+    origins: Vec<usize>,
     /// Whether a row was left out because of a range tombstone, which may not have been delivered yet.
     has_covered_row: bool,
 }
@@ -42,14 +61,20 @@ pub(super) struct WatchPageBuilder<'a> {
 impl<'a> WatchPageBuilder<'a> {
     pub fn new(round: &'a WatchRound<'a>, request: &'a WatchRequest, progress: WatchProgress) -> Self {
         let page = PageEvents::new(request.limit);
-        WatchPageBuilder { round, request, progress, page, handled: Vec::new(), has_covered_row: false }
+        let (handled, origins) = Default::default();
+        WatchPageBuilder { round, request, progress, page, handled, origins, has_covered_row: false }
+    }
+
+    fn finish(self, changes: Vec<ReportedChange>, is_caught_up: bool) -> RoundResult {
+        let WatchPageBuilder { page, progress, origins, .. } = self;
+        RoundResult { events: page.events, progress, is_caught_up, changes, origins }
     }
 
     /// Builds a page from the rest of a range deletion.
     pub async fn resume(mut self, deleted: &DeletedRanges) -> Result<RoundResult, Box<Failure>> {
         let rows = self.round.read_survivors(deleted, self.request).await?;
         self.progress.pending = self.page.clear(deleted, rows)?;
-        Ok(RoundResult { events: self.page.events, progress: self.progress, is_caught_up: false })
+        Ok(self.finish(Vec::new(), false))
     }
 
     /// Builds a page from those of a quorum, which were requested at time `started`.
@@ -121,7 +146,7 @@ impl<'a> WatchPageBuilder<'a> {
 
         let is_caught_up =
             complete.len() == pages.len() && self.progress.pending.is_none() && !self.has_covered_row;
-        Ok(RoundResult { events: self.page.events, progress: self.progress, is_caught_up })
+        Ok(self.finish(changes, is_caught_up))
     }
 
     /// Returns the indexes of the first changes that the watcher lacks, and whether a quorum stores each.
@@ -171,7 +196,10 @@ impl<'a> WatchPageBuilder<'a> {
             self.handled[index] = !change.is_range_deletion();
             match record {
                 _ if change.is_range_deletion() => deletions.push(index),
-                Some(record) => self.page.push_row(change.key.clone(), record),
+                Some(record) => {
+                    self.page.push_row(change.key.clone(), record);
+                    self.origins.push(index);
+                }
                 None => self.has_covered_row = true,
             }
             if !is_agreed && self.is_late() {

@@ -4,4 +4,5 @@
 
 mod delivery;
 mod resets;
+mod sharing;
 mod watcher;

@@ -7,6 +7,7 @@ use dunlin_types::{ClusterError, Consistency, Key, TokenRange};
 use dunlin_watch::{WatchCoordinator, WatchEvent, WatchPage, WatchRequest, WatchStart};
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub struct TestWatcher {
@@ -35,7 +36,9 @@ impl TestWatcher {
 
     /// Polls without applying the page.
     pub async fn peek(&self, cluster: &WatchCluster) -> Result<WatchPage, Box<ClusterError>> {
-        dunlin_types::runtime::boxed(cluster.watches[self.node].poll(self.request.clone())).await
+        dunlin_types::runtime::boxed(cluster.watches[self.node].poll(self.request.clone()))
+            .await
+            .map(Arc::unwrap_or_clone)
     }
 
     /// Applies one page, and returns whether the watcher has caught up.
@@ -79,7 +82,7 @@ impl TestWatcher {
 /// A cluster whose nodes serve `WATCH`.
 pub struct WatchCluster {
     inner: RequestTestCluster,
-    pub watches: Vec<WatchCoordinator>,
+    pub watches: Vec<Arc<WatchCoordinator>>,
 }
 
 impl std::ops::Deref for WatchCluster {
