@@ -1,10 +1,10 @@
 //! The result rows of a read as keys with their siblings, and as JSON.
 
 use super::response::BodyBuffer;
-use super::statement::only_value;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
 use dunlin_planner::expression::{NonFinite, write_json};
+use dunlin_planner::value::document::members_column;
 use dunlin_query::{QueryError, QueryRows};
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};
@@ -31,7 +31,7 @@ pub(super) struct KeyState<'a> {
     pub values: Vec<&'a [ReplyCell]>,
     /// Whether a deletion is concurrent with the values.
     pub is_deleted: bool,
-    /// Seconds until the last value expires.
+    /// Seconds until a read finds no value; `None` for never, and if it finds none now.
     pub ttl_s: Option<i32>,
     pub context: &'a str,
 }
@@ -48,12 +48,13 @@ impl<'a> KeyState<'a> {
             state.context = text_of(&functions[0]);
 
             // A row can outlive its only value, which is then as good as deleted. An empty collection is null too.
-            let lacks_value = values == [ReplyCell::Null] && !table.regulars()[0].is_multi_cell;
+            let is_collection = |column: &ColumnDef| column.is_multi_cell && !column.ty.is_scalar();
+            let lacks_value = values == [ReplyCell::Null] && !is_collection(&table.regulars()[0]);
             if bytes_of(&functions[1]) == [1] || lacks_value {
                 state.is_deleted = true;
                 continue;
             }
-            let ttl_s = only_value(table).and_then(|_| bytes_of(&functions[2]).try_into().ok());
+            let ttl_s = functions.get(2).and_then(|cell| bytes_of(cell).try_into().ok());
             state.ttl_s =
                 state.ttl_s.zip(ttl_s).map(|(longest, ttl_s)| longest.max(i32::from_be_bytes(ttl_s)));
             state.values.push(values);
@@ -68,6 +69,23 @@ impl<'a> KeyState<'a> {
     pub fn of_read(table: &'a TableDef, key: &'a [ReplyCell], result: &'a ReadResult) -> KeyState<'a> {
         let state = KeyState::new(table, result.rows.iter().map(Vec::as_slice));
         KeyState { key, context: result.context.as_deref().unwrap_or(state.context), ..state }
+    }
+
+    /// Makes this the state of a member, given its value in each alternative of a document. An alternative that lacks the
+    /// member counts as its deletion.
+    pub fn narrow_to_member(&mut self) {
+        let mut distinct = Vec::new();
+        for value in self.values.drain(..) {
+            if value == [ReplyCell::Null] {
+                self.is_deleted = true;
+            } else if !distinct.contains(&value) {
+                distinct.push(value);
+            }
+        }
+        self.values = distinct;
+        if self.values.is_empty() {
+            self.clear();
+        }
     }
 
     /// Makes this the state of a missing key.
@@ -103,7 +121,10 @@ impl<'a> KeyState<'a> {
     /// Writes one sibling: its only column, or else an object.
     pub fn write_value(&self, out: &mut BodyBuffer, value: &[ReplyCell]) -> Result<(), QueryError> {
         if let ([column], [cell]) = (self.table.regulars(), value) {
-            return write_column(out, column, cell);
+            return match cell {
+                ReplyCell::Value(_, json) if members_column(self.table).is_some() => out.push(json),
+                _ => write_column(out, column, cell),
+            };
         }
         out.push("{")?;
         out.push_list(self.table.regulars().iter().zip(value), |out, (column, cell)| {
