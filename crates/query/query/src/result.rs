@@ -4,6 +4,7 @@ use crate::error::QueryError;
 use dunlin_cql::text::reply::TraceLine;
 use dunlin_planner::{ResultCells, ResultColumn};
 use dunlin_types::{Micros, TableDef};
+use dunlin_watch::SharedEncoding;
 use std::sync::Arc;
 
 /// The outcome of an executed statement, with its warnings and trace.
@@ -86,12 +87,14 @@ pub struct QueryRows {
     pub page: Option<String>,
     /// Causal context token of a single-key read, if it was requested and no column carries it.
     pub context: Option<String>,
+    /// For a `WATCH`, the encoding of its page. Statements that share the page may select different columns.
+    pub encoding: Option<SharedEncoding>,
 }
 
 impl QueryRows {
     /// Creates a result with no next page and no causal context token.
     pub fn new(columns: Arc<[ResultColumn]>, cells: ResultCells) -> QueryRows {
-        QueryRows { columns, cells, page: None, context: None }
+        QueryRows { columns, cells, page: None, context: None, encoding: None }
     }
 
     /// Creates such a result whose columns are all text.

@@ -97,9 +97,7 @@ async fn poll_once(
     // Under an outdated definition, a page could advance the token past the values of a new column.
     let page = match (is_current()?, outcome, token) {
         (true, Some(outcome), _) => outcome?,
-        (_, _, Some(token)) => {
-            Arc::new(WatchPage { events: Vec::new(), token: token.clone(), is_caught_up: false })
-        }
+        (_, _, Some(token)) => WatchPage::empty(token.clone()),
         (_, _, None) => return Err(outdated_schema()),
     };
     result_of_page(metering, request, &page).await
@@ -158,7 +156,7 @@ fn scope(services: &ClientServices, select: &SelectOperation) -> Result<WatchSco
 async fn result_of_page(
     metering: &Metering<'_>,
     request: &WatchOperation,
-    WatchPage { events, token, is_caught_up }: &WatchPage,
+    WatchPage { events, token, is_caught_up, encoding }: &WatchPage,
 ) -> Result<QueryRows, QueryError> {
     let select = &request.select;
     let decoder = RowDecoder {
@@ -190,7 +188,11 @@ async fn result_of_page(
     let selected = select.projection.result_columns().iter().cloned();
     let columns =
         once(ResultColumn::text(CHANGE_COLUMN)).chain(selected).chain([ResultColumn::text(TOKEN_COLUMN)]);
-    Ok(QueryRows { page, ..QueryRows::new(columns.collect(), result.cells) })
+    Ok(QueryRows {
+        page,
+        encoding: Some(encoding.clone()),
+        ..QueryRows::new(columns.collect(), result.cells)
+    })
 }
 
 /// Returns whether changes of static rows are part of the result.

@@ -15,4 +15,4 @@ pub mod token;
 
 pub use coordinator::{WatchCoordinator, WatchStats};
 pub use replica::WatchReplica;
-pub use request::{WatchEvent, WatchPage, WatchRequest, WatchResetReason, WatchStart};
+pub use request::{SharedEncoding, WatchEvent, WatchPage, WatchRequest, WatchResetReason, WatchStart};

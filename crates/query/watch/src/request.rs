@@ -4,8 +4,10 @@ use bytes::Bytes;
 use dunlin_types::partition::KeyRange;
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{Consistency, Key, RecordBytes, TableDef};
+use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 
 /// Maximum number of rows in a page.
 pub(crate) const PAGE_ROWS_MAX: u32 = 1000;
@@ -77,7 +79,34 @@ pub struct WatchPage {
     pub token: String,
     /// Whether every write that a quorum had acknowledged before the poll has been delivered.
     pub is_caught_up: bool,
+    /// What a protocol has made of this page.
+    pub encoding: SharedEncoding,
 }
+
+impl WatchPage {
+    /// Returns a page without events that has not caught up.
+    pub fn empty(token: String) -> Arc<WatchPage> {
+        Arc::new(WatchPage {
+            events: Vec::new(),
+            token,
+            is_caught_up: false,
+            encoding: SharedEncoding::default(),
+        })
+    }
+}
+
+/// A place in which the first watcher to encode a page leaves the result for the others that got that page. It holds the
+/// lock while it encodes. The contents are derived, and so never make two pages unequal.
+#[derive(Clone, Debug, Default)]
+pub struct SharedEncoding(pub Arc<Mutex<Option<Arc<dyn Any + Send + Sync>>>>);
+
+impl PartialEq for SharedEncoding {
+    fn eq(&self, _: &SharedEncoding) -> bool {
+        true
+    }
+}
+
+impl Eq for SharedEncoding {}
 
 /// Reason why a watcher cannot continue from its token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

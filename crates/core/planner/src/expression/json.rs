@@ -266,6 +266,7 @@ impl JsonOutput for String {
 }
 
 /// The JSON of a text or a blob, as an iterator over its parts. The whole can be six times as long as the value.
+#[derive(Clone)]
 pub struct JsonString {
     /// What is left of the value; `None` after the last part.
     rest: Option<Bytes>,

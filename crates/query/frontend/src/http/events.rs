@@ -1,16 +1,17 @@
-//! A watch as server-sent events (HTML standard, section 9.2): one `WATCH` statement after another.
+//! A watch as server-sent events (HTML standard, section 9.2): one `WATCH` statement after another. Each stream
+//! executes its own, with all checks. Those whose polls get the same page also share its events.
 
 use super::problem::HttpProblem;
 use super::request::TableRequest;
 use super::response::{self, BodyBuffer, EVENT_STREAM, HttpResponse};
 use super::rows::{KeyState, text_of, write_array};
-use super::session::RequestExecutor;
+use super::session::{RequestExecutor, rows_of};
 use super::statement::BoundStatement;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
 use dunlin_cql::text::watch::WatchChange;
 use dunlin_planner::user_table;
-use dunlin_query::QueryError;
+use dunlin_query::{QueryError, QueryRows};
 use dunlin_types::{ErrorCode, TableDef};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
@@ -32,6 +33,13 @@ struct EventSource {
     since: Option<String>,
     /// The size of a page that has not been shortened.
     page_rows: Option<u32>,
+}
+
+/// A page as events.
+struct EncodedPage {
+    table: Arc<TableDef>,
+    events: Arc<BodyBuffer>,
+    token: String,
 }
 
 /// Starts a stream of events. The first poll does not wait, and decides the status.
@@ -92,26 +100,47 @@ impl EventSource {
         self.executor.state.page_rows = self.page_rows;
         loop {
             let table = self.current_table()?;
-            let page = self.executor.read(self.statement(&table, wait)?).await?;
+            let page = rows_of(self.executor.execute(self.statement(&table, wait)?).await?)?;
             // The statement may have been planned after a column was added, whose values the token would then skip. A
             // token for `now` skips no values, and a later one would miss changes.
             if self.current_table()?.columns != table.columns && self.since.as_deref() != Some("now") {
                 return Ok(only(": the columns have changed\n\n"));
             }
 
-            let rows = page.rows.len();
-            let token = page.rows.last().and_then(|row| row.last()).map_or("", text_of).to_owned();
-            let encoded = self.executor.encode(page, move |page, mut events| {
-                write_page(&mut events, &table, &page.rows, &token)?;
-                Ok((events.into_stream(), token))
-            });
-            let encoded = encoded.await;
+            let rows = page.cells.count() / page.columns.len();
+            let encoded = self.encode(table, page).await;
             if !self.executor.shorten_pages(rows, &encoded) {
                 let (events, token) = encoded?;
                 self.since = Some(token);
                 return Ok(events);
             }
         }
+    }
+
+    /// Returns the events and the token of a page, which is encoded only if no other stream has done so.
+    async fn encode(
+        &self,
+        table: Arc<TableDef>,
+        mut page: QueryRows,
+    ) -> Result<(BoxStream<'static, Bytes>, String), HttpProblem> {
+        let encoding = page.encoding.take().unwrap_or_default();
+        let mut shared = encoding.0.lock().await;
+        // The selected columns depend on nothing but the table.
+        if let Some(encoded) = shared.as_deref().and_then(|any| any.downcast_ref::<EncodedPage>())
+            && Arc::ptr_eq(&encoded.table, &table)
+        {
+            let own = BodyBuffer::new(&self.executor.session.entrance.services);
+            return Ok((encoded.events.share(Some(own))?, encoded.token.clone()));
+        }
+
+        let encoded = self.executor.encode(page.into(), move |page, mut events| {
+            let token = page.rows.last().and_then(|row| row.last()).map_or("", text_of).to_owned();
+            write_page(&mut events, &table, &page.rows, &token)?;
+            Ok(Arc::new(EncodedPage { table, events: Arc::new(events), token }))
+        });
+        let encoded = encoded.await?;
+        *shared = Some(encoded.clone());
+        Ok((encoded.events.share(None)?, encoded.token.clone()))
     }
 
     fn statement(&self, table: &TableDef, wait: Duration) -> Result<BoundStatement, HttpProblem> {

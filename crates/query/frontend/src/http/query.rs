@@ -126,7 +126,7 @@ struct ResultPage {
 }
 
 impl ResultPage {
-    fn of(QueryRows { columns, cells, page, context }: QueryRows) -> ResultPage {
+    fn of(QueryRows { columns, cells, page, context, .. }: QueryRows) -> ResultPage {
         let row_count = cells.count() / columns.len();
         ResultPage { columns, cells: cells.into_encoded().into(), row_count, page, context, is_applied: true }
     }

@@ -13,6 +13,7 @@ use hyper::body::Frame;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static("dunlin-context");
@@ -107,8 +108,7 @@ impl BodyBuffer {
     }
 
     fn insert_string(&mut self, at: usize, string: JsonString) -> Result<(), QueryError> {
-        let value_bytes = string.value_bytes();
-        self.hold(value_bytes + if self.strings.is_empty() { PARTS_BYTES.min(6 * value_bytes) } else { 0 })?;
+        self.hold(string.value_bytes() + if self.strings.is_empty() { parts_bytes(&string) } else { 0 })?;
         self.strings.push((at, string));
         Ok(())
     }
@@ -151,17 +151,50 @@ impl BodyBuffer {
         streamed(status, media_type, self.into_stream())
     }
 
-    /// Returns the body in parts, none of which is empty.
-    pub fn into_stream(mut self) -> BoxStream<'static, Bytes> {
+    fn into_stream(mut self) -> BoxStream<'static, Bytes> {
         let strings = std::mem::take(&mut self.strings);
-        let bytes = Bytes::from_owner(self);
-        let last = bytes.slice(strings.last().map_or(0, |(at, _)| *at)..);
-        let mut start = 0;
-        let parts = strings.into_iter().flat_map(move |(at, string)| {
-            let before = bytes.slice(std::mem::replace(&mut start, at)..at);
-            std::iter::once(before).chain(string.map(Bytes::from))
-        });
-        stream::iter(parts.chain([last]).filter(|part| !part.is_empty())).boxed()
+        parts_of(Bytes::from_owner(self), strings)
+    }
+
+    /// Returns a body that is sent to several clients in parts. The body has the memory for the parts of one client, so
+    /// each further one brings an empty buffer, `own`. Fails like [`BodyBuffer::push`].
+    pub fn share(
+        self: &Arc<Self>,
+        mut own: Option<BodyBuffer>,
+    ) -> Result<BoxStream<'static, Bytes>, QueryError> {
+        if let (Some(own), Some((_, first))) = (&mut own, self.strings.first()) {
+            own.hold(parts_bytes(first))?;
+        }
+        let body = SharedBody { body: Arc::clone(self), _own: own };
+        Ok(parts_of(Bytes::from_owner(body), self.strings.clone()))
+    }
+}
+
+/// Returns the memory for the parts of a body whose first long string is this.
+fn parts_bytes(first: &JsonString) -> usize {
+    PARTS_BYTES.min(6 * first.value_bytes())
+}
+
+/// Returns `bytes` with `strings` at their positions, in parts of which none is empty.
+fn parts_of(bytes: Bytes, strings: Vec<(usize, JsonString)>) -> BoxStream<'static, Bytes> {
+    let last = bytes.slice(strings.last().map_or(0, |(at, _)| *at)..);
+    let mut start = 0;
+    let parts = strings.into_iter().flat_map(move |(at, string)| {
+        let before = bytes.slice(std::mem::replace(&mut start, at)..at);
+        std::iter::once(before).chain(string.map(Bytes::from))
+    });
+    stream::iter(parts.chain([last]).filter(|part| !part.is_empty())).boxed()
+}
+
+/// One client's hold on a shared body, and on the memory of its own parts.
+struct SharedBody {
+    body: Arc<BodyBuffer>,
+    _own: Option<BodyBuffer>,
+}
+
+impl AsRef<[u8]> for SharedBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.body.bytes
     }
 }
 

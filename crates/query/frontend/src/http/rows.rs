@@ -18,7 +18,7 @@ pub(super) struct ReadResult {
 }
 
 impl From<QueryRows> for ReadResult {
-    fn from(QueryRows { columns, cells, page, context }: QueryRows) -> ReadResult {
+    fn from(QueryRows { columns, cells, page, context, .. }: QueryRows) -> ReadResult {
         ReadResult { rows: cells.into_rows(&columns), page, context }
     }
 }

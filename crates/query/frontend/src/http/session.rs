@@ -11,7 +11,7 @@ use dunlin_cql::ReplyCell;
 use dunlin_planner::operation::authorization::AuthRequirement;
 use dunlin_planner::{FunctionSources, SessionState};
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::{ClientServices, Entrance, LONG_BYTES, QueryError, QueryResult, execute};
+use dunlin_query::{ClientServices, Entrance, LONG_BYTES, QueryError, QueryResult, QueryRows, execute};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{blocking, boxed};
 use dunlin_types::schema::role::Secret;
@@ -136,6 +136,14 @@ pub fn basic_credentials(header: &str) -> Option<(String, Secret)> {
     scheme.eq_ignore_ascii_case("Basic").then(|| (role.to_owned(), Secret(password.to_owned())))
 }
 
+/// Returns the result of a `SELECT` or a `WATCH`.
+pub(super) fn rows_of(result: QueryResult) -> Result<QueryRows, HttpProblem> {
+    match result {
+        QueryResult::Rows(rows) => Ok(rows),
+        _ => Err(QueryError::new(ErrorCode::Internal, "internal error: a read has no rows").into()),
+    }
+}
+
 /// Executes the statements of one request.
 pub(super) struct RequestExecutor {
     pub session: Arc<HttpSession>,
@@ -178,12 +186,9 @@ impl RequestExecutor {
         response.outcome.map_err(HttpProblem::recorded)
     }
 
-    /// Executes a `SELECT` or a `WATCH`.
+    /// Executes a `SELECT`, and splits its result into rows.
     pub async fn read(&self, statement: BoundStatement) -> Result<ReadResult, HttpProblem> {
-        match self.execute(statement).await? {
-            QueryResult::Rows(rows) => Ok(rows.into()),
-            _ => Err(QueryError::new(ErrorCode::Internal, "internal error: a read has no rows").into()),
-        }
+        rows_of(self.execute(statement).await?).map(ReadResult::from)
     }
 
     /// Returns whether the request's role has limits.

@@ -158,7 +158,7 @@ impl ResponseFormat {
     }
 
     fn rows(&self, result: QueryRows) -> NativeResponse {
-        let QueryRows { columns, mut cells, page, context } = result;
+        let QueryRows { columns, mut cells, page, context, .. } = result;
         if page.is_some() && !self.is_paged {
             // The client would mistake a partial result for the complete one.
             let message = "result too large for one response: enable paging (set a fetch size)";

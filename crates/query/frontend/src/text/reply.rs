@@ -83,7 +83,7 @@ fn result_body(result: QueryResult) -> Body {
             let end = result.written.iter().map(|time| field(WRITE_TIME_FIELD, time.0.to_string())).collect();
             rows_body(&result.columns, result.cells, end)
         }
-        QueryResult::Rows(QueryRows { columns, cells, page, context }) => {
+        QueryResult::Rows(QueryRows { columns, cells, page, context, .. }) => {
             let page = page.map(|page| field("page", page));
             let end = page.into_iter().chain(context.map(|context| field("context", context))).collect();
             rows_body(&columns, cells, end)

@@ -392,7 +392,7 @@ impl<'a> ResultPage<'a> {
         }
 
         let columns = Arc::clone(request.projection.result_columns());
-        Ok(QueryRows { columns, cells: self.rows.take(), page, context: self.context.take() })
+        Ok(QueryRows { columns, cells: self.rows.take(), page, context: self.context.take(), encoding: None })
     }
 
     /// Returns the warning that names the bound at which a page ended before it had `page_rows` rows.

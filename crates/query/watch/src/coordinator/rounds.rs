@@ -31,6 +31,9 @@ use tokio::sync::SemaphorePermit;
 const REPLICA_ROWS_MIN: u32 = 32;
 /// Interval between rounds while a replica has no room for the poll's subscription.
 const UNSUBSCRIBED_INTERVAL: Duration = Duration::from_secs(1);
+/// Shortest time from the start of a round without changes to that of the next, if only further polls ask for it. After
+/// a page, clients come back one by one.
+const ARRIVAL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The contents of a [`WatchReply::Changes`].
 #[derive(Clone)]
@@ -288,10 +291,17 @@ impl<'a> WatchPoll<'a, '_> {
         };
 
         let arrived = Arc::clone(&self.group.lock().arrived);
+        let arrivals = async {
+            arrived.notified().await;
+            // The polls are still in the inbox if a slow replica interrupts this wait.
+            arrived.notify_one();
+            core.runtime.sleep(core.remaining(round.started.after(ARRIVAL_INTERVAL))).await;
+        };
+
         tokio::select! {
             biased;
             () = self.registered.changed.notified() => false,
-            () = arrived.notified() => false,
+            () = arrivals => false,
             _ = core.views.wait_until(differs) => false,
             () = timers => false,
             true = straggler => true,

@@ -105,6 +105,21 @@ fn late_joiner_from_another_node_shares_the_wait() {
 }
 
 #[test]
+fn polls_that_arrive_one_by_one_share_rounds() {
+    let cluster = &new_cluster();
+    cluster.sim.run(async {
+        let mut watchers = join_all((0..50).map(|_| start(cluster, WatchStart::Now))).await;
+        take_rounds(cluster);
+        let polls = watchers.iter_mut().zip(0..).map(|(watcher, arrival_ms)| async move {
+            cluster.pause(arrival_ms).await;
+            watcher.poll(cluster).await
+        });
+        join_all(polls).await;
+        assert!((2..=11).contains(&take_rounds(cluster)));
+    });
+}
+
+#[test]
 fn watcher_that_missed_a_round_returns_to_its_group_and_causes_no_duplicates() {
     let cluster = new_cluster();
     cluster.sim.run(async {

@@ -4,6 +4,7 @@ use super::*;
 use crate::http::routes;
 use futures::FutureExt;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -196,6 +197,112 @@ fn page_for_which_there_was_no_memory_is_sent_later() {
         }
         drop(reserved);
         assert_eq!(events.change().await["key"], "large");
+    });
+}
+
+/// Opens a stream of changes of `kv`, and reads its first page.
+async fn open_idle(node: &TestNode, headers: &[(&str, &str)]) -> TestEvents {
+    let mut events = TestEvents::open(open(node, pending()), "GET kv?watch&since=now", headers).await;
+    assert_eq!(events.next().await["change"], "caught_up");
+    events
+}
+
+/// Returns the number of rounds since the last call, once `polls` are waiting and the rounds have ceased.
+async fn take_rounds(node: &TestNode, polls: u64) -> u64 {
+    node.until_polls_waiting(polls).await;
+    let mut total = 0;
+    loop {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        match node.services.watch.stats.rounds.swap(0, Ordering::Relaxed) {
+            0 => return total,
+            rounds => total += rounds,
+        }
+    }
+}
+
+#[test]
+fn streams_share_their_rounds_and_one_that_stalls_or_leaves_delays_no_other() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = TestHttpClient::connect(&node).await;
+        let mut stalled = open_idle(&node, &[]).await;
+        client.put("kv/large", "a".repeat(900_000)).await;
+        node.until_polls_waiting(0).await;
+
+        let mut streams = Vec::new();
+        for _ in 0..20 {
+            client.put("kv/earlier", "x").await;
+            streams.push(open_idle(&node, &[]).await);
+        }
+        take_rounds(&node, 20).await;
+
+        for key in ["a", "b", "c"] {
+            client.put(&format!("kv/{key}"), "x").await;
+            for events in &mut streams {
+                while events.change().await["key"] != key {}
+            }
+            assert!(streams.iter().all(|events| events.last_id == streams[0].last_id));
+            // One round has the change, and the next waits. On a slow machine, the end of a wait may add some.
+            let rounds = take_rounds(&node, 20).await;
+            assert!((2..8).contains(&rounds), "{rounds} rounds");
+        }
+
+        streams.drain(..19);
+        client.put("kv/d", "x").await;
+        assert_eq!(streams[0].change().await["key"], "d");
+
+        assert_eq!(stalled.change().await["key"], "large");
+        while stalled.change().await["key"] != "c" {}
+    });
+}
+
+#[test]
+fn streams_share_the_memory_of_an_event() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut streams = Vec::new();
+        for _ in 0..10 {
+            streams.push(open_idle(&node, &[]).await);
+        }
+        take_rounds(&node, 10).await;
+
+        let budget = &node.services.unsent_budget;
+        let (before, value) = (budget.available(), "a".repeat(900_000));
+        TestHttpClient::connect(&node).await.put("kv/large", value.clone()).await;
+        take_rounds(&node, 0).await;
+        let used = before - budget.available();
+        assert!((value.len()..4 * value.len()).contains(&used), "{used} bytes");
+
+        for events in &mut streams {
+            assert_eq!(events.change().await["values"], json!([value]));
+        }
+        take_rounds(&node, 10).await;
+        assert_eq!(budget.available(), before);
+    });
+}
+
+#[test]
+fn streams_of_different_roles_share_a_page_and_keep_their_own_permissions() {
+    run(async {
+        let node = TestNode::start().await;
+        let reader = create_reader(&node, "{}").await;
+        let admin = format!("Basic {}", BASE64.encode(format!("admin:{SUPERUSER_PASSWORD}").as_bytes()));
+        let mut revoked = open_idle(&node, &[("Authorization", &reader)]).await;
+        let mut kept = open_idle(&node, &[("Authorization", &admin)]).await;
+
+        take_rounds(&node, 2).await;
+        execute_as_superuser(&node, &["INSERT INTO kv (key, value) VALUES ('open', 'x')"]).await;
+        assert_eq!(revoked.change().await, kept.change().await);
+        assert_eq!(revoked.last_id, kept.last_id);
+
+        let insert = "INSERT INTO kv (key, value) VALUES ('secret', 'x')";
+        execute_as_superuser(&node, &["REVOKE SELECT ON dunlin.kv FROM reader", insert]).await;
+        assert_eq!(revoked.change().await["code"], "UNAUTHORIZED");
+        assert!(revoked.body.frame().await.is_none());
+        assert_eq!(kept.change().await["key"], "secret");
+
+        let resume = [("Authorization", reader.as_str()), ("Last-Event-ID", &kept.last_id)];
+        TestHttpClient::connect(&node).await.expect(403, "GET kv?watch", &resume, "").await;
     });
 }
 
