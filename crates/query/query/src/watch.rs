@@ -6,7 +6,7 @@
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
 use crate::replan::follow_truncation;
-use crate::request_budget::{Metering, RequestBudget};
+use crate::request_budget::{FREE_BYTES, Metering, RequestBudget};
 use crate::result::QueryRows;
 use crate::select::row::{DecodedRow, LiveCells, RowDecoder, corrupt_record};
 use crate::select::source::PartitionSource;
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
 use dunlin_cql::syntax::statement::Since;
 use dunlin_cql::text::watch::{CHANGE_COLUMN, TOKEN_COLUMN, WatchChange};
+use dunlin_planner::expression::projection::Projection;
 use dunlin_planner::operation::authorization::select_permission;
 use dunlin_planner::operation::{Partitions, SelectOperation, SiblingRows, WatchOperation};
 use dunlin_planner::value::key::{ClusteringValues, clustering_intervals, partition_values, round_position};
@@ -97,10 +98,47 @@ async fn poll_once(
     // Under an outdated definition, a page could advance the token past the values of a new column.
     let page = match (is_current()?, outcome, token) {
         (true, Some(outcome), _) => outcome?,
-        (_, _, Some(token)) => WatchPage::empty(token.clone()),
+        (_, _, Some(token)) => WatchPage::new(Vec::new(), token.clone(), false),
         (_, _, None) => return Err(outdated_schema()),
     };
-    result_of_page(metering, request, &page).await
+    metering.count_examined(page.events.len() as u64);
+    let rows = shared_result(metering, select, &page).await?;
+    let encoding = Some(page.encoding.clone());
+    Ok(QueryRows { page: request.is_paged.then(|| page.token.clone()), encoding, ..rows })
+}
+
+/// The result for a page, and all else on which it depends.
+struct SharedRows {
+    inputs: (Arc<TableDef>, Projection, SiblingRows),
+    rows: QueryRows,
+}
+
+/// Returns the result for a page; a copy if a statement with the same columns has got the same page. Only a result that
+/// needs no reservation is kept for that. No statement waits for another, whose connection may have stalled.
+async fn shared_result(
+    metering: &Metering<'_>,
+    select: &SelectOperation,
+    page: &Arc<WatchPage>,
+) -> Result<QueryRows, QueryError> {
+    let shared = page.rows.0.try_lock().ok().and_then(|shared| shared.clone());
+    if let Some(SharedRows { inputs: (table, projection, siblings), rows }) =
+        shared.as_deref().and_then(|any| any.downcast_ref())
+        && Arc::ptr_eq(table, &select.table)
+        && (projection, siblings) == (&select.projection, &select.siblings)
+    {
+        return Ok(rows.clone());
+    }
+
+    let (rows, bytes) = result_of_page(metering, select, page).await?;
+    if Arc::strong_count(page) > 1
+        && bytes + page.token.len() <= FREE_BYTES
+        && select.projection.is_pure()
+        && let Ok(mut shared) = page.rows.0.try_lock()
+    {
+        let inputs = (Arc::clone(&select.table), select.projection.clone(), select.siblings);
+        shared.get_or_insert_with(|| Arc::new(SharedRows { inputs, rows: rows.clone() }));
+    }
+    Ok(rows)
 }
 
 /// Returns whether a table has been neither truncated nor given other columns. Fails if it was dropped.
@@ -152,13 +190,12 @@ fn scope(services: &ClientServices, select: &SelectOperation) -> Result<WatchSco
     Ok(WatchScope::Partition { token: layout.token(table, &key), key, rows })
 }
 
-/// Returns the result for a page of changes. Its last row has the resume token.
+/// Returns the result for a page of changes, and the memory of its values. Its last row has the resume token.
 async fn result_of_page(
     metering: &Metering<'_>,
-    request: &WatchOperation,
-    WatchPage { events, token, is_caught_up, encoding }: &WatchPage,
-) -> Result<QueryRows, QueryError> {
-    let select = &request.select;
+    select: &SelectOperation,
+    WatchPage { events, token, is_caught_up, .. }: &WatchPage,
+) -> Result<(QueryRows, usize), QueryError> {
     let decoder = RowDecoder {
         table: &select.table,
         now: metering.services.time().for_read(),
@@ -170,7 +207,6 @@ async fn result_of_page(
     let size =
         |event: &WatchEvent| if let WatchEvent::Row { record, .. } = event { record.length() } else { 0 };
     let fetched: usize = events.iter().map(size).sum();
-    metering.count_examined(events.len() as u64);
 
     for event in events {
         metering.pace_keeping(fetched).await?;
@@ -181,18 +217,13 @@ async fn result_of_page(
         }
     }
 
-    let page = request.is_paged.then(|| token.clone());
     let last = if *is_caught_up { WatchChange::CaughtUp } else { WatchChange::More };
     result.add_without_key(last, Some(token));
 
     let selected = select.projection.result_columns().iter().cloned();
     let columns =
         once(ResultColumn::text(CHANGE_COLUMN)).chain(selected).chain([ResultColumn::text(TOKEN_COLUMN)]);
-    Ok(QueryRows {
-        page,
-        encoding: Some(encoding.clone()),
-        ..QueryRows::new(columns.collect(), result.cells)
-    })
+    Ok((QueryRows::new(columns.collect(), result.cells), result.bytes))
 }
 
 /// Returns whether changes of static rows are part of the result.

@@ -79,24 +79,22 @@ pub struct WatchPage {
     pub token: String,
     /// Whether every write that a quorum had acknowledged before the poll has been delivered.
     pub is_caught_up: bool,
-    /// What a protocol has made of this page.
+    /// The result rows that a statement has made of this page.
+    pub rows: SharedEncoding,
+    /// What a protocol has made of such rows.
     pub encoding: SharedEncoding,
 }
 
 impl WatchPage {
-    /// Returns a page without events that has not caught up.
-    pub fn empty(token: String) -> Arc<WatchPage> {
-        Arc::new(WatchPage {
-            events: Vec::new(),
-            token,
-            is_caught_up: false,
-            encoding: SharedEncoding::default(),
-        })
+    /// Creates a page that nobody has encoded yet.
+    pub fn new(events: Vec<WatchEvent>, token: String, is_caught_up: bool) -> Arc<WatchPage> {
+        let (rows, encoding) = Default::default();
+        Arc::new(WatchPage { events, token, is_caught_up, rows, encoding })
     }
 }
 
-/// A place in which the first watcher to encode a page leaves the result for the others that got that page. It holds the
-/// lock while it encodes. The contents are derived, and so never make two pages unequal.
+/// A place in which the first watcher to encode a page leaves the result for the others that got that page.
+/// The contents are derived, and so never make two pages unequal.
 #[derive(Clone, Debug, Default)]
 pub struct SharedEncoding(pub Arc<Mutex<Option<Arc<dyn Any + Send + Sync>>>>);
 

@@ -207,6 +207,11 @@ impl Projection {
         Ok(Projection { clause: Arc::clone(&self.clause), bound: Some(Arc::new(bound)) })
     }
 
+    /// Returns whether the result depends only on the rows, and not on bound values, the clock or chance.
+    pub fn is_pure(&self) -> bool {
+        !self.clause.needs_environment
+    }
+
     /// Returns the names and types of the result columns.
     pub fn columns(&self) -> &[ColumnSpec] {
         self.clause.json.as_ref().map_or(&self.clause.specs, std::slice::from_ref)

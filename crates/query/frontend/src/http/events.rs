@@ -27,6 +27,8 @@ const WAIT: Duration = Duration::from_secs(5);
 struct EventSource {
     executor: RequestExecutor,
     table: Arc<TableDef>,
+    /// The statement up to its options, for the definition in `table`.
+    selection: BoundStatement,
     key: Vec<Bytes>,
     prefix: Option<String>,
     /// A resume token, or `now`.
@@ -58,12 +60,14 @@ pub(super) async fn watch(
         ));
     }
     let last_id = request.header("Last-Event-ID")?.filter(|id| !id.is_empty());
+    let prefix = request.parameter("prefix");
     let mut source = EventSource {
+        selection: selection(&request.table, &request.key, prefix)?,
         page_rows: executor.state.page_rows,
         executor,
         table: Arc::clone(&request.table),
         key: request.key.clone(),
-        prefix: request.parameter("prefix").map(str::to_owned),
+        prefix: prefix.map(str::to_owned),
         since: last_id.or(request.parameter("since")).map(str::to_owned),
     };
 
@@ -100,10 +104,18 @@ impl EventSource {
         self.executor.state.page_rows = self.page_rows;
         loop {
             let table = self.current_table()?;
-            let page = rows_of(self.executor.execute(self.statement(&table, wait)?).await?)?;
+            if !Arc::ptr_eq(&table, &self.table) {
+                self.selection = selection(&table, &self.key, self.prefix.as_deref())?;
+                self.table = Arc::clone(&table);
+            }
+            let page = rows_of(self.executor.execute(self.statement(wait)).await?)?;
             // The statement may have been planned after a column was added, whose values the token would then skip. A
             // token for `now` skips no values, and a later one would miss changes.
-            if self.current_table()?.columns != table.columns && self.since.as_deref() != Some("now") {
+            let current = self.current_table()?;
+            if !Arc::ptr_eq(&current, &table)
+                && current.columns != table.columns
+                && self.since.as_deref() != Some("now")
+            {
                 return Ok(only(": the columns have changed\n\n"));
             }
 
@@ -143,18 +155,15 @@ impl EventSource {
         Ok((encoded.events.share(None)?, encoded.token.clone()))
     }
 
-    fn statement(&self, table: &TableDef, wait: Duration) -> Result<BoundStatement, HttpProblem> {
-        let mut statement = BoundStatement::read("WATCH", table, &self.key);
-        if let Some(prefix) = &self.prefix {
-            statement.prefix(table, &self.key, prefix)?;
-        }
+    fn statement(&self, wait: Duration) -> BoundStatement {
+        let mut statement = self.selection.clone();
         statement.push(format_args!(" USING WAIT {}s", wait.as_secs()));
         match self.since.as_deref() {
             None => {}
             Some("now") => statement.push(" AND SINCE NOW"),
             Some(token) => statement.bind(" AND SINCE", token.to_owned()),
         }
-        Ok(statement)
+        statement
     }
 
     fn current_table(&self) -> Result<Arc<TableDef>, QueryError> {
@@ -163,6 +172,15 @@ impl EventSource {
         let dropped = || QueryError::new(ErrorCode::Invalid, format!("table {keyspace}.{name} was dropped"));
         table.filter(|table| table.lineage == *lineage).ok_or_else(dropped)
     }
+}
+
+/// Returns a `WATCH` without options.
+fn selection(table: &TableDef, key: &[Bytes], prefix: Option<&str>) -> Result<BoundStatement, HttpProblem> {
+    let mut statement = BoundStatement::read("WATCH", table, key);
+    if let Some(prefix) = prefix {
+        statement.prefix(table, key, prefix)?;
+    }
+    Ok(statement)
 }
 
 fn only(event: impl Into<Bytes>) -> BoxStream<'static, Bytes> {

@@ -8,7 +8,7 @@ use super::inbox::{Cohort, GroupInbox, GroupKey, WaitingPoll};
 use super::owners::WatchRound;
 use super::page::RoundResult;
 use crate::progress::WatchProgress;
-use crate::request::{SharedEncoding, WatchEvent, WatchPage, WatchRequest, WatchResetReason};
+use crate::request::{WatchEvent, WatchPage, WatchRequest, WatchResetReason};
 use crate::token::WatchTokens;
 use dunlin_replication::quorum::failure::Failure;
 use dunlin_types::codec::stable;
@@ -88,7 +88,7 @@ impl GroupRequest {
         self.watch.stats.resets[reason as usize].fetch_add(polls as u64, Ordering::Relaxed);
         self.watch.core.runtime.event(reason.event(), self.request.table.id.0, 0);
         // Invariant W5: a client may apply a reset and then return to its previous token, which must reset it again.
-        WatchPage::empty(self.tokens.seal(None))
+        WatchPage::new(Vec::new(), self.tokens.seal(None), false)
     }
 
     /// Ends polls with one page.
@@ -114,7 +114,7 @@ impl GroupRequest {
             self.tokens.open(&token) == Ok(Some(next.clone())),
             "invariant W1: the token has exactly the cursors of this page"
         );
-        let page = Arc::new(WatchPage { events, token, is_caught_up, encoding: SharedEncoding::default() });
+        let page = WatchPage::new(events, token, is_caught_up);
         for poll in polls {
             drop(poll.reply.send(Ok(Arc::clone(&page))));
         }

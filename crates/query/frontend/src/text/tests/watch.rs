@@ -10,7 +10,7 @@ use crate::text::connection::TextConnection;
 use dunlin_cql::Body;
 use dunlin_query::{ClientSettings, execute};
 use dunlin_types::ErrorCode;
-use futures::future::join;
+use futures::future::{join, join_all};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -385,5 +385,24 @@ fn half_closed_connection_gets_a_reply_after_a_write_a_drain_or_the_grace_period
             client.read_to_string(&mut reply).await.unwrap();
             assert!(reply.contains(expected), "{reply}");
         }
+    });
+}
+
+#[test]
+fn watchers_that_share_a_page_get_their_own_columns() {
+    run(async {
+        let (node, first) = watch_new_table("(k int PRIMARY KEY, v int, w int)", "WATCH v FROM t").await;
+        let mut watchers = vec![first];
+        for items in ["w", "v", "uuid()", "uuid()"] {
+            watchers.push(TestWatcher::start(TestShell::new(&node), &format!("WATCH {items} FROM t")).await);
+        }
+        succeed(&mut TestShell::new(&node), "UPDATE t SET v = 2, w = 3 WHERE k = 1").await;
+
+        node.services.watch.stats.rounds.store(0, Ordering::Relaxed);
+        let pages = join_all(watchers.iter_mut().map(|watcher| watcher.poll("0s"))).await;
+        let rows = Vec::from_iter(pages.into_iter().map(|page| page.unwrap().remove(0)));
+        assert_eq!(node.services.watch.stats.rounds.load(Ordering::Relaxed), 1);
+        assert_eq!(rows[..3], ["row 1 2", "row 1 3", "row 1 2"]);
+        assert_ne!(rows[3], rows[4]);
     });
 }
