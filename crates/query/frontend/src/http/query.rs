@@ -4,12 +4,12 @@ use super::client_statement::ClientStatement;
 use super::decode;
 use super::problem::HttpProblem;
 use super::request::{RequestOptions, page_rows};
-use super::response::{self, BodyBuffer, HttpResponse, JSON};
+use super::response::{self, BodyBuffer, FENCING_TOKEN, HttpResponse, JSON, add_header};
 use super::session::RequestExecutor;
 use bytes::Bytes;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
 use dunlin_planner::ResultColumn;
-use dunlin_planner::expression::{JsonValues, NonFinite, write_json};
+use dunlin_planner::expression::{JsonNumbers, JsonValues, write_json};
 use dunlin_query::{LONG_BYTES, QueryResult, QueryRows};
 use dunlin_types::binding::cell_values;
 use dunlin_types::runtime::boxed;
@@ -42,6 +42,7 @@ pub(super) async fn run(
 ) -> Result<HttpResponse, HttpProblem> {
     options.check_parameters(&["serial_consistency", "keyspace"])?;
     options.check_unconditional()?;
+    options.check_accepts_json("the result of a statement")?;
     if options.headers.contains_key(response::TTL) {
         return Err(HttpProblem::invalid("Dunlin-TTL is not supported: give the statement USING TTL"));
     }
@@ -64,14 +65,21 @@ pub(super) async fn run(
 
     loop {
         let page = match executor.execute(statement.clone()).await? {
-            QueryResult::Rows(rows) => ResultPage::of(rows),
+            QueryResult::Rows(rows) => StatementPage::of(rows),
+            QueryResult::Conditional(ref result) if let Some(version) = &result.version => {
+                let mut response = without_rows(Some(version.context.clone()));
+                add_header(&mut response, FENCING_TOKEN, &version.fencing_token.0.to_string());
+                return Ok(response);
+            }
             QueryResult::Conditional(result) if result.written.is_none() => {
                 let rows = QueryRows::new(result.columns.into(), result.cells);
-                return ResultPage { is_applied: false, ..ResultPage::of(rows) }.respond(executor).await;
+                return StatementPage { is_applied: false, ..StatementPage::of(rows) }
+                    .respond(executor)
+                    .await;
             }
             QueryResult::Version(version) => {
                 let cells = [Some(version)].into_iter().collect();
-                ResultPage::of(QueryRows::new([ResultColumn::text("version")].into(), cells))
+                StatementPage::of(QueryRows::new([ResultColumn::text("version")].into(), cells))
             }
             QueryResult::Written { context } => return Ok(without_rows(context)),
             QueryResult::Done | QueryResult::Batch { .. } | QueryResult::Conditional(_) => {
@@ -115,7 +123,7 @@ fn last_members(page: Option<String>, context: Option<String>, is_applied: bool)
 }
 
 /// The rows of a read, or those of a condition that failed.
-struct ResultPage {
+struct StatementPage {
     columns: Arc<[ResultColumn]>,
     /// The cells, as [`cell_values`] reads them.
     cells: Bytes,
@@ -125,10 +133,17 @@ struct ResultPage {
     is_applied: bool,
 }
 
-impl ResultPage {
-    fn of(QueryRows { columns, cells, page, context, .. }: QueryRows) -> ResultPage {
+impl StatementPage {
+    fn of(QueryRows { columns, cells, page, context, .. }: QueryRows) -> StatementPage {
         let row_count = cells.count() / columns.len();
-        ResultPage { columns, cells: cells.into_encoded().into(), row_count, page, context, is_applied: true }
+        StatementPage {
+            columns,
+            cells: cells.into_encoded().into(),
+            row_count,
+            page,
+            context,
+            is_applied: true,
+        }
     }
 
     async fn respond(self, executor: &RequestExecutor) -> Result<HttpResponse, HttpProblem> {
@@ -159,7 +174,7 @@ impl ResultPage {
                 out.push(name)?;
                 out.push(":")?;
                 let value = cell.map(|cell| self.cells.slice_ref(cell));
-                write_json(&column.ty, value.as_ref(), NonFinite::Text, out)
+                write_json(&column.ty, value.as_ref(), JsonNumbers::Lossless, out)
             })?;
             out.push("}")
         })?;

@@ -4,6 +4,7 @@ use super::payload::apply_payload;
 use super::plan::{self, NativePlan};
 use super::prepared::{CachedStatement, CompiledStatement};
 use super::reply::invalid;
+use dunlin_cql::limits::REPEATED_BYTES_MAX;
 use dunlin_native::NativeRequest;
 use dunlin_native::column::RowsMetadata;
 use dunlin_native::request::{Parameters, QueryOrId};
@@ -18,10 +19,6 @@ use dunlin_types::{BoundValue, ColumnSpec, ErrorCode, MonoTime};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// Maximum number of bytes that markers with the same name add to the values of a request. Binding may copy a
-/// value for each marker, so a small request could otherwise take gigabytes.
-const REPEATED_BYTES_MAX: usize = 16 << 20;
 
 /// A statement with its bound values.
 pub(super) struct JobStatement {

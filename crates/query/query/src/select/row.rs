@@ -231,13 +231,21 @@ impl RowDecoder<'_> {
         if let Some(members) = members_column(self.table) {
             siblings = alternatives(siblings, members.id, self.now);
         }
+        let mut ends = SmallVec::<[Micros; 4]>::new();
         siblings.retain(|sibling| {
             let Some(cells) = self.cells_of_row(sibling).filter(|cells| self.needs_context || matches(cells))
             else {
                 return false;
             };
-            if !row.versions.iter().any(|other| other.has_same_values(&cells, self.table, self.now)) {
-                row.versions.push(cells);
+            // Equal siblings are shown once, with the TTL of the one that lives longest.
+            let end = sibling.end_of_life();
+            match row.versions.iter().position(|other| other.has_same_values(&cells, self.table, self.now)) {
+                None => {
+                    row.versions.push(cells);
+                    ends.push(end);
+                }
+                Some(at) if end > ends[at] => (row.versions[at], ends[at]) = (cells, end),
+                Some(_) => {}
             }
             true
         });
@@ -397,7 +405,8 @@ mod tests {
             let decoder = RowDecoder { table, now: Micros(9), needs_context: true, reduces: false };
             let row = decoder.decode(&bytes, &bytes).unwrap();
             let [cells] = &row.versions[..] else { panic!("a counter has one version") };
-            let value = cell_value(&table.regulars()[0], cells.get(1).unwrap(), Micros(9)).unwrap();
+            let column = ColumnDef { is_multi_cell: true, ..table.regulars()[0].clone() };
+            let value = cell_value(&column, cells.get(1).unwrap(), Micros(9)).unwrap();
             (counter::decode_number(&value).unwrap(), row.state.digest)
         };
 

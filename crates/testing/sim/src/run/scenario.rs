@@ -8,11 +8,10 @@ use crate::final_state::{
 use crate::large::{LargeRun, LargeRunStep};
 use crate::log_check::WarningCollector;
 use crate::repair_cost;
-use crate::table_options::{SimCollections, SimPlaces};
+use crate::table_options::{PlacedTable, SimCollections, SimConditions};
 use crate::values::unpadded;
 use crate::workload::{
-    ALTERED_TABLE, CARTS_TABLE, COLLECTIONS_TABLE, CartClient, KEYSPACE, PLACES_TABLE, SimClient, TABLE,
-    Workload,
+    ALTERED_TABLE, CARTS_TABLE, COLLECTIONS_TABLE, CartClient, KEYSPACE, SimClient, TABLE, Workload,
 };
 use dunlin_check::oracle::{FinalValues, KeyId, Rule, Violation};
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
@@ -67,8 +66,9 @@ impl Scenario {
             let Some(workload) = &*shared_workload.lock() else { return Vec::new() };
             workload.keys().into_iter().map(|key| workload.row(key).stored_key()).collect()
         };
-        let only_table = cluster.options.conditions.filter(|table| !table.has_main_table);
-        let inspected = only_table.and_then(|table| table.names().next()).unwrap_or(TABLE);
+        let serial_tables = cluster.options.conditions.into_iter().flat_map(SimConditions::names);
+        let other = serial_tables.chain(cluster.options.placed_tables().map(PlacedTable::name)).next();
+        let inspected = other.filter(|_| !cluster.options.has_main_table()).unwrap_or(TABLE);
         world.spawn_on_driver("inspector", cluster.clone().inspect((KEYSPACE, inspected), keys));
         if cluster.options.is_born_ahead {
             cluster.set_clocks_ahead();
@@ -134,9 +134,9 @@ impl Scenario {
             ConvergedTable::wait_for(cluster, COLLECTIONS_TABLE).await?;
             operator().compare_final_scans().await?;
         }
-        if cluster.options.places.is_some() {
-            ConvergedTable::wait_for(cluster, PLACES_TABLE).await?;
-            operator().read_final_places().await?;
+        for table in cluster.options.placed_tables() {
+            ConvergedTable::wait_for(cluster, table.name()).await?;
+            operator().read_final_rows(table).await?;
         }
         if cluster.options.expiring > 0.0 {
             cluster.wait_until_trimmed(HEAL_WITHIN).await?;
@@ -218,11 +218,11 @@ impl Scenario {
                 self.compact_in_turn(COLLECTIONS_TABLE);
             }
         }
-        if options.places.is_some() {
-            for _ in 0..SimPlaces::CLIENTS {
-                self.start_client("places", extra().change_places());
+        for table in options.placed_tables() {
+            for _ in 0..table.clients() {
+                self.start_client(table.name(), extra().change_rows(table));
             }
-            self.compact_in_turn(PLACES_TABLE);
+            self.compact_in_turn(table.name());
         }
         if let Some(indexes) = options.indexes {
             self.cluster.world.spawn_client("index changes", extra().change_indexes(indexes));

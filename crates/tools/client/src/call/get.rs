@@ -1,9 +1,9 @@
 //! Reads by key.
 
 use super::clauses::{
-    ColumnSelection, DecodeCells, ReplyCells, SiblingVersion, decode_row, decode_value, row_condition,
-    selectors,
+    ColumnSelection, DecodeCells, SiblingVersion, decode_row, decode_value, row_condition, selectors,
 };
+use super::expiry;
 use crate::dispatch::{CONCURRENCY_MAX, CallDeadline, Dispatch};
 use crate::error::ClientError;
 use crate::reply::StatementReply;
@@ -15,7 +15,6 @@ use crate::value::CqlValue;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::statement::{Bindable, UsingOptions};
 use dunlin_types::Consistency;
-use dunlin_types::schema::ColumnType;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use std::future::IntoFuture;
@@ -33,8 +32,7 @@ pub struct GetResult<T = CqlValue> {
     /// Whether the key has values, and was also deleted by a client that had not seen them. A write or deletion
     /// with [`Self::context`] resolves the conflict.
     pub has_concurrent_deletion: bool,
-    /// The time to live of each value, if [`GetCall::ttls`] requested it; `None` if it does not expire. For a row or
-    /// a collection, it is that of the part which expires first.
+    /// The time until each value expires; `None` if it never does. A row or a collection expires with its last part.
     pub ttls: Vec<Option<Duration>>,
     /// Number of nodes that answered in place of replicas; see [`crate::StatementReply::fallbacks`].
     pub fallbacks: u32,
@@ -69,14 +67,15 @@ pub struct GetCall<'a> {
     dispatch: &'a Arc<Dispatch>,
     table: &'a TableName,
     key: CqlKey,
+    /// JSON pointer to the part of a document that is read.
+    member: Option<String>,
     using: UsingOptions,
-    reads_ttls: bool,
     timeout: Option<Duration>,
 }
 
 impl<'a> GetCall<'a> {
     pub(crate) fn new(dispatch: &'a Arc<Dispatch>, table: &'a TableName, key: CqlKey) -> GetCall<'a> {
-        GetCall { dispatch, table, key, using: UsingOptions::default(), reads_ttls: false, timeout: None }
+        GetCall { dispatch, table, key, member: None, using: UsingOptions::default(), timeout: None }
     }
 
     /// Overrides the client's consistency level for this call. [`Consistency::Serial`] makes the read
@@ -99,9 +98,10 @@ impl<'a> GetCall<'a> {
         self
     }
 
-    /// Also returns the remaining time to live of each value, in [`GetResult::ttls`].
-    pub fn ttls(mut self) -> GetCall<'a> {
-        self.reads_ttls = true;
+    /// Reads only the member of a document at a JSON pointer (RFC 6901), such as `/cart/milk`. It has several values
+    /// only if the siblings of the document disagree on it. The context is that of the whole document.
+    pub fn member(mut self, pointer: impl Into<String>) -> GetCall<'a> {
+        self.member = Some(pointer.into());
         self
     }
 
@@ -132,7 +132,7 @@ impl<'a> GetCall<'a> {
         self.start(ColumnSelection::All, decode_row)
     }
 
-    fn start<T: 'a>(
+    fn start<T: PartialEq + 'a>(
         self,
         selection: ColumnSelection,
         decode: DecodeCells<T>,
@@ -141,16 +141,17 @@ impl<'a> GetCall<'a> {
         Box::pin(self.run_until(deadline, selection, decode))
     }
 
-    async fn run_until<T>(
+    async fn run_until<T: PartialEq>(
         mut self,
         deadline: CallDeadline,
         selection: ColumnSelection,
         decode: DecodeCells<T>,
     ) -> Result<GetResult<T>, ClientError> {
+        let selection = self.member.take().map_or(selection, ColumnSelection::Member);
         self.using.timeout = server_timeout(self.timeout, Idempotence::ReadOnly);
         let statement = |schema: &TableSchema| self.statement(schema, &selection);
         let decode = |reply, schema: &TableSchema| {
-            self.decode_reply(reply, schema, &selection.resolve(schema)?, decode)
+            Self::decode_reply(reply, schema, &selection.resolve(schema)?, decode)
         };
         self.dispatch
             .with_schema(self.table, &self.using, |_| Idempotence::ReadOnly, deadline, statement, decode)
@@ -158,19 +159,12 @@ impl<'a> GetCall<'a> {
     }
 
     fn statement(&self, schema: &TableSchema, selection: &ColumnSelection) -> Result<String, ClientError> {
-        let columns = selection.resolve(schema)?;
-        let mut selectors = selectors(schema, columns.iter(), true);
-        if self.reads_ttls {
-            let expiring = columns.iter().filter(|column| column.ty != ColumnType::Counter);
-            selectors.extend(expiring.map(|column| format!(", TTL({column})")));
-        }
-
+        let selectors = selectors(schema, &[], selection, true)?;
         let condition = row_condition(schema, &self.key)?;
         Ok(format!("SELECT {selectors} FROM {} WHERE {condition}{}", self.table, self.using))
     }
 
-    fn decode_reply<T>(
-        &self,
+    fn decode_reply<T: PartialEq>(
         reply: StatementReply,
         schema: &TableSchema,
         columns: &[ColumnSchema],
@@ -189,26 +183,27 @@ impl<'a> GetCall<'a> {
 
         for row in reply.rows {
             let mut cells = row.into_iter();
-            let value = decode(columns, &mut cells)?;
+            let lacks_document = schema.has_documents && matches!(cells.as_slice(), [None, ..]);
+            let value = decode(columns, &mut cells)?.filter(|_| !lacks_document);
             let version = SiblingVersion::decode(schema, &mut cells);
             found.context = version.context.or(found.context);
 
             if version.is_deletion {
                 found.has_concurrent_deletion = !found.is_absent();
             } else if let Some(value) = value {
-                found.values.push(value);
-                found.ttls.extend(self.reads_ttls.then(|| shortest_ttl(cells, columns.len())));
+                let ttl = expiry::of_row(cells.as_slice());
+                // The siblings of a document may differ only outside the member that was read.
+                match found.values.iter().position(|other| schema.has_documents && *other == value) {
+                    Some(at) => found.ttls[at] = found.ttls[at].zip(ttl).map(|(one, other)| one.max(other)),
+                    None => {
+                        found.values.push(value);
+                        found.ttls.push(ttl);
+                    }
+                }
             }
         }
         Ok(found)
     }
-}
-
-/// Returns the least TTL in the next `count` cells. A collection that is not frozen has a list, such as `[60, null]`.
-fn shortest_ttl(cells: ReplyCells, count: usize) -> Option<Duration> {
-    let shortest =
-        |cell: &str| cell.split(['[', ',', ' ', ']']).filter_map(|ttl| ttl.parse::<u64>().ok()).min();
-    cells.take(count).flatten().filter_map(|cell| shortest(&cell)).min().map(Duration::from_secs)
 }
 
 impl<'a> IntoFuture for GetCall<'a> {
