@@ -81,7 +81,7 @@ pub struct WatchPage {
     pub is_caught_up: bool,
     /// The result rows that a statement has made of this page.
     pub rows: SharedEncoding,
-    /// What a protocol has made of such rows.
+    /// The encoding of such rows in a protocol.
     pub encoding: SharedEncoding,
 }
 

@@ -47,7 +47,7 @@ impl From<Box<ClusterError>> for PollFailure {
     }
 }
 
-/// What the polls of a group have in common.
+/// The parts of a request that the polls of a group have in common.
 pub(super) struct GroupRequest {
     pub watch: Arc<WatchCoordinator>,
     /// The request of one of them. Its `since` and `wait` do not apply to the others.
