@@ -4,8 +4,10 @@ use bytes::Bytes;
 use dunlin_types::partition::KeyRange;
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{Consistency, Key, RecordBytes, TableDef};
+use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 
 /// Maximum number of rows in a page.
 pub(crate) const PAGE_ROWS_MAX: u32 = 1000;
@@ -77,7 +79,32 @@ pub struct WatchPage {
     pub token: String,
     /// Whether every write that a quorum had acknowledged before the poll has been delivered.
     pub is_caught_up: bool,
+    /// The result rows that a statement has made of this page.
+    pub rows: SharedEncoding,
+    /// The encoding of such rows in a protocol.
+    pub encoding: SharedEncoding,
 }
+
+impl WatchPage {
+    /// Creates a page that nobody has encoded yet.
+    pub fn new(events: Vec<WatchEvent>, token: String, is_caught_up: bool) -> Arc<WatchPage> {
+        let (rows, encoding) = Default::default();
+        Arc::new(WatchPage { events, token, is_caught_up, rows, encoding })
+    }
+}
+
+/// A place in which the first watcher to encode a page leaves the result for the others that got that page.
+/// The contents are derived, and so never make two pages unequal.
+#[derive(Clone, Debug, Default)]
+pub struct SharedEncoding(pub Arc<Mutex<Option<Arc<dyn Any + Send + Sync>>>>);
+
+impl PartialEq for SharedEncoding {
+    fn eq(&self, _: &SharedEncoding) -> bool {
+        true
+    }
+}
+
+impl Eq for SharedEncoding {}
 
 /// Reason why a watcher cannot continue from its token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,16 +1,17 @@
-//! A watch as server-sent events (HTML standard, section 9.2): one `WATCH` statement after another.
+//! A watch as server-sent events (HTML standard, section 9.2): one `WATCH` statement after another. Each stream
+//! executes its own, with all checks. Those whose polls get the same page also share its events.
 
 use super::problem::HttpProblem;
 use super::request::TableRequest;
 use super::response::{self, BodyBuffer, EVENT_STREAM, HttpResponse};
 use super::rows::{KeyState, text_of, write_array};
-use super::session::RequestExecutor;
+use super::session::{RequestExecutor, rows_of};
 use super::statement::BoundStatement;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
 use dunlin_cql::text::watch::WatchChange;
 use dunlin_planner::user_table;
-use dunlin_query::QueryError;
+use dunlin_query::{QueryError, QueryRows};
 use dunlin_types::{ErrorCode, TableDef};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
@@ -26,12 +27,21 @@ const WAIT: Duration = Duration::from_secs(5);
 struct EventSource {
     executor: RequestExecutor,
     table: Arc<TableDef>,
+    /// The statement up to its options, for the definition in `table`.
+    selection: BoundStatement,
     key: Vec<Bytes>,
     prefix: Option<String>,
     /// A resume token, or `now`.
     since: Option<String>,
     /// The size of a page that has not been shortened.
     page_rows: Option<u32>,
+}
+
+/// A page as events.
+struct EncodedPage {
+    table: Arc<TableDef>,
+    events: Arc<BodyBuffer>,
+    token: String,
 }
 
 /// Starts a stream of events. The first poll does not wait, and decides the status.
@@ -50,12 +60,14 @@ pub(super) async fn watch(
         ));
     }
     let last_id = request.header("Last-Event-ID")?.filter(|id| !id.is_empty());
+    let prefix = request.parameter("prefix");
     let mut source = EventSource {
+        selection: selection(&request.table, &request.key, prefix)?,
         page_rows: executor.state.page_rows,
         executor,
         table: Arc::clone(&request.table),
         key: request.key.clone(),
-        prefix: request.parameter("prefix").map(str::to_owned),
+        prefix: prefix.map(str::to_owned),
         since: last_id.or(request.parameter("since")).map(str::to_owned),
     };
 
@@ -92,20 +104,23 @@ impl EventSource {
         self.executor.state.page_rows = self.page_rows;
         loop {
             let table = self.current_table()?;
-            let page = self.executor.read(self.statement(&table, wait)?).await?;
+            if !Arc::ptr_eq(&table, &self.table) {
+                self.selection = selection(&table, &self.key, self.prefix.as_deref())?;
+                self.table = Arc::clone(&table);
+            }
+            let page = rows_of(self.executor.execute(self.statement(wait)).await?)?;
             // The statement may have been planned after a column was added, whose values the token would then skip. A
             // token for `now` skips no values, and a later one would miss changes.
-            if self.current_table()?.columns != table.columns && self.since.as_deref() != Some("now") {
+            let current = self.current_table()?;
+            if !Arc::ptr_eq(&current, &table)
+                && current.columns != table.columns
+                && self.since.as_deref() != Some("now")
+            {
                 return Ok(only(": the columns have changed\n\n"));
             }
 
-            let rows = page.rows.len();
-            let token = page.rows.last().and_then(|row| row.last()).map_or("", text_of).to_owned();
-            let encoded = self.executor.encode(page, move |page, mut events| {
-                write_page(&mut events, &table, &page.rows, &token)?;
-                Ok((events.into_stream(), token))
-            });
-            let encoded = encoded.await;
+            let rows = page.cells.count() / page.columns.len();
+            let encoded = self.encode(table, page).await;
             if !self.executor.shorten_pages(rows, &encoded) {
                 let (events, token) = encoded?;
                 self.since = Some(token);
@@ -114,18 +129,41 @@ impl EventSource {
         }
     }
 
-    fn statement(&self, table: &TableDef, wait: Duration) -> Result<BoundStatement, HttpProblem> {
-        let mut statement = BoundStatement::read("WATCH", table, &self.key);
-        if let Some(prefix) = &self.prefix {
-            statement.prefix(table, &self.key, prefix)?;
+    /// Returns the events and the token of a page, which is encoded only if no other stream has done so.
+    async fn encode(
+        &self,
+        table: Arc<TableDef>,
+        mut page: QueryRows,
+    ) -> Result<(BoxStream<'static, Bytes>, String), HttpProblem> {
+        let encoding = page.encoding.take().unwrap_or_default();
+        let mut shared = encoding.0.lock().await;
+        // The selected columns depend on nothing but the table.
+        if let Some(encoded) = shared.as_deref().and_then(|any| any.downcast_ref::<EncodedPage>())
+            && Arc::ptr_eq(&encoded.table, &table)
+        {
+            let own = BodyBuffer::new(&self.executor.session.entrance.services);
+            return Ok((encoded.events.share(Some(own))?, encoded.token.clone()));
         }
+
+        let encoded = self.executor.encode(page.into(), move |page, mut events| {
+            let token = page.rows.last().and_then(|row| row.last()).map_or("", text_of).to_owned();
+            write_page(&mut events, &table, &page.rows, &token)?;
+            Ok(Arc::new(EncodedPage { table, events: Arc::new(events), token }))
+        });
+        let encoded = encoded.await?;
+        *shared = Some(encoded.clone());
+        Ok((encoded.events.share(None)?, encoded.token.clone()))
+    }
+
+    fn statement(&self, wait: Duration) -> BoundStatement {
+        let mut statement = self.selection.clone();
         statement.push(format_args!(" USING WAIT {}s", wait.as_secs()));
         match self.since.as_deref() {
             None => {}
             Some("now") => statement.push(" AND SINCE NOW"),
             Some(token) => statement.bind(" AND SINCE", token.to_owned()),
         }
-        Ok(statement)
+        statement
     }
 
     fn current_table(&self) -> Result<Arc<TableDef>, QueryError> {
@@ -134,6 +172,15 @@ impl EventSource {
         let dropped = || QueryError::new(ErrorCode::Invalid, format!("table {keyspace}.{name} was dropped"));
         table.filter(|table| table.lineage == *lineage).ok_or_else(dropped)
     }
+}
+
+/// Returns a `WATCH` without options.
+fn selection(table: &TableDef, key: &[Bytes], prefix: Option<&str>) -> Result<BoundStatement, HttpProblem> {
+    let mut statement = BoundStatement::read("WATCH", table, key);
+    if let Some(prefix) = prefix {
+        statement.prefix(table, key, prefix)?;
+    }
+    Ok(statement)
 }
 
 fn only(event: impl Into<Bytes>) -> BoxStream<'static, Bytes> {

@@ -134,7 +134,7 @@ struct StatementPage {
 }
 
 impl StatementPage {
-    fn of(QueryRows { columns, cells, page, context }: QueryRows) -> StatementPage {
+    fn of(QueryRows { columns, cells, page, context, .. }: QueryRows) -> StatementPage {
         let row_count = cells.count() / columns.len();
         StatementPage {
             columns,
