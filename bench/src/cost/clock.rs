@@ -32,7 +32,7 @@ impl SlowClock {
             wall_offset_ns: now_ns(ClockId::Realtime) - now_ns(ClockId::Monotonic),
         };
         let source = "bench/src/cost/slow_clock.c";
-        command("cc", &format!("-O2 -shared -fPIC -DSLOWDOWN={SLOWDOWN} {source} -ldl -o"))
+        command("cc", &format!("-std=c23 -O2 -shared -fPIC -DSLOWDOWN={SLOWDOWN} {source} -ldl -o"))
             .arg(&clock.library)
             .run()?;
         File::create(&clock.settings)?;

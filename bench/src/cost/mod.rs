@@ -42,7 +42,7 @@ pub struct CostBench {
 impl CostBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
-        require(&[("valgrind", "Debian package valgrind"), ("cc", "Debian package gcc")])?;
+        require(&[("valgrind", "Debian package valgrind"), ("cc", "GCC 16")])?;
         let names = Vec::from_iter(self.workloads.iter().map(String::as_str));
         let (bin, mut saved) = (build::release()?, counts::load()?);
         let base = match &self.base {

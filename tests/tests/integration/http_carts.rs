@@ -38,7 +38,9 @@ fn four_racing_clients_add_remove_and_count_exactly_across_a_partition() {
 
     // Each race changes what a client on the other side added in the race before, so every replica must have that.
     let mut changes = race(&cluster, 0, &mut expected);
-    CARTS.iter().for_each(|(_, file)| drop(read(&cluster, 1, "docs", file, "ALL")));
+    for (_, file) in CARTS {
+        read(&cluster, 1, "docs", file, "ALL");
+    }
     control(&cluster, &["isolate", "n3"]);
     changes += race(&cluster, 1, &mut expected);
     for (_, file) in CARTS {

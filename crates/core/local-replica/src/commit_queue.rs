@@ -4,7 +4,7 @@
 use super::waiters::Waiters;
 use dunlin_peers::store::StoreError;
 use dunlin_peers::store::durability::{AwaitedPosition, LogWaitQueue};
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{RecursiveRwLock, RecursiveRwLockReadGuard};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 use tokio::sync::Notify;
@@ -15,7 +15,7 @@ pub(super) struct CommitQueue {
     pub(super) waiters: Waiters,
     /// Whether the store has stopped accepting writes. Each write holds the read lock until it is in the
     /// commit log, so that the final commit includes every write.
-    closed: RwLock<bool>,
+    closed: RecursiveRwLock<bool>,
     /// Recent group commit size: the peak number of requests completed by one commit, halved with each later
     /// commit.
     batch: AtomicUsize,
@@ -31,7 +31,7 @@ impl CommitQueue {
     pub(super) fn new(wake: impl Fn() + Send + Sync + 'static) -> CommitQueue {
         CommitQueue {
             waiters: Waiters::default(),
-            closed: RwLock::new(false),
+            closed: RecursiveRwLock::new(false),
             batch: AtomicUsize::new(0),
             requested: Notify::new(),
             committed: Notify::new(),
@@ -41,8 +41,8 @@ impl CommitQueue {
 
     /// Admits a write, unless the store is stopping or overloaded. The guard must be held until the write is
     /// in the commit log.
-    pub(super) fn admit_write(&self) -> Result<RwLockReadGuard<'_, bool>, StoreError> {
-        let closed = self.closed.read_recursive();
+    pub(super) fn admit_write(&self) -> Result<RecursiveRwLockReadGuard<'_, bool>, StoreError> {
+        let closed = self.closed.read();
         if *closed {
             Err(StoreError::Stopping)
         } else if self.waiters.is_full() {
@@ -59,7 +59,7 @@ impl CommitQueue {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        *self.closed.read_recursive()
+        *self.closed.read()
     }
 
     /// Wakes the committer. A wakeup costs more than a write, so under load it is done once for all writes in

@@ -25,7 +25,7 @@ impl QuorumRequirement {
 }
 
 /// Quorum requirements of a request, all of which must be met.
-pub type QuorumRequirements = SmallVec<[QuorumRequirement; 2]>;
+pub type QuorumRequirements = SmallVec<QuorumRequirement, 2>;
 
 /// Replica placement from which the requirements of a consistency level are computed.
 pub struct CandidateReplicas<'a> {
@@ -94,7 +94,7 @@ impl CandidateReplicas<'_> {
                 }
             }
             Replication::Simple(_) => {
-                let mut names: SmallVec<[&str; 4]> = SmallVec::new();
+                let mut names: SmallVec<&str, 4> = SmallVec::new();
                 for (i, name) in self.data_centers.iter().enumerate() {
                     if members.contains(i) && !names.contains(name) {
                         names.push(name);

@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 /// Owned key that needs no allocation unless it is long.
-pub(crate) type KeyBuffer = SmallVec<[u8; 64]>;
+pub(crate) type KeyBuffer = SmallVec<u8, 64>;
 
 /// Time with which [`Cursor::skip`] passes over entries whenever they were written.
 pub(crate) const ANY_TIME: Hlc = Micros(u64::MAX);
@@ -119,7 +119,7 @@ impl SeekPosition {
     }
 
     pub(crate) fn at(token: Token, key: &[u8]) -> SeekPosition {
-        SeekPosition { token, key: KeyBuffer::from_slice(key) }
+        SeekPosition { token, key: KeyBuffer::from(key) }
     }
 
     pub(crate) fn after(token: Token, key: &[u8]) -> SeekPosition {

@@ -13,8 +13,8 @@ use dunlin_types::{CheckedRecord, Record};
 
 /// Returns the storage key of the record `suffix` in the partition `prefix`.
 pub(crate) fn member_key(prefix: &[u8], suffix: &[u8]) -> KeyBuffer {
-    let mut key = KeyBuffer::from_slice(prefix);
-    key.extend_from_slice(suffix);
+    let mut key = KeyBuffer::from(prefix);
+    key.extend_from_slice_copy(suffix);
     key
 }
 

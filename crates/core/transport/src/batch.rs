@@ -61,7 +61,7 @@ pub struct BatchedCall {
 }
 
 /// Encoded responses, each with the id of its call.
-pub type CallResponses = SmallVec<[(CallId, Bytes); 1]>;
+pub type CallResponses = SmallVec<(CallId, Bytes), 1>;
 
 /// Calls that have arrived together from one peer on one lane. The handler must take them all, and respond once to each.
 pub trait CallBatch {

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 /// Column ids in ascending order with their new values; `None` deletes the cell. The
 /// [row marker](crate::schema::MARKER) has an empty value.
-pub type Cells = SmallVec<[(u16, Option<Bytes>); 2]>;
+pub type Cells = SmallVec<(u16, Option<Bytes>), 2>;
 
 /// Kind of a batch of statements.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +29,7 @@ pub struct Mutation {
     /// Serialised partition key.
     pub partition: Key,
     /// Changes in statement order.
-    pub changes: SmallVec<[Change; 1]>,
+    pub changes: SmallVec<Change, 1>,
 }
 
 /// One change within a [`Mutation`].

@@ -118,7 +118,7 @@ pub struct CasInput<'a> {
 #[allow(clippy::large_enum_variant, reason = "it is consumed at once, and most statements have one change")]
 pub enum CasDecision {
     /// The condition holds. The changes have neither timestamps nor contexts.
-    Apply(SmallVec<[Change; 1]>),
+    Apply(SmallVec<Change, 1>),
     /// The condition holds, and the live cells of a row get a new time to live.
     Renew {
         /// Key suffix of the row.

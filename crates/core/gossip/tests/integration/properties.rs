@@ -140,13 +140,13 @@ proptest! {
     #[test]
     fn random_exchanges_converge(count in 2usize..=50, seed in any::<u64>()) {
         let mut cluster = GossipCluster::new(count, seed);
-        for i in 0..count {
-            cluster.nodes[i].set(key::LOAD, i.to_string());
+        for (i, node) in cluster.nodes.iter_mut().enumerate() {
+            node.set(key::LOAD, i.to_string());
         }
         cluster.rounds(4 + 2 * count.next_power_of_two().trailing_zeros() as usize);
-        for i in 0..count {
+        for node in &cluster.nodes {
             for j in 0..count {
-                prop_assert_eq!(cluster.nodes[i].text(host(j), key::LOAD), Some(j.to_string()));
+                prop_assert_eq!(node.text(host(j), key::LOAD), Some(j.to_string()));
             }
         }
     }

@@ -293,7 +293,7 @@ mod tests {
                     is_strict: false,
                     table: TableId(1),
                     prefix: None,
-                    rows: smallvec::smallvec![RowWrite {
+                    rows: [RowWrite {
                         key: key.clone(),
                         value: Some(Bytes::from_static(b"v")),
                         is_partial: false,
@@ -301,7 +301,8 @@ mod tests {
                         deleted_versions: None,
                         expires: Some(Micros(4)),
                         context: Some(context.clone()),
-                    }],
+                    }]
+                    .into(),
                     request_id: Some([8; 16]),
                     consistency: Consistency::EachQuorum,
                     durability: Durability::Buffered,

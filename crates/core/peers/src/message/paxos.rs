@@ -48,7 +48,7 @@ pub enum PaxosAction {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct PaxosReads {
     /// Slices of the partition; `None` reads the row of a table without clustering columns.
-    pub rows: SmallVec<[Option<Slice>; 1]>,
+    pub rows: SmallVec<Option<Slice>, 1>,
     /// Statements that may have been decided already.
     pub receipts: Vec<ReceiptId>,
     /// Whether [`PaxosVote::written`] is needed. Only for a table with clustering columns.
@@ -90,7 +90,7 @@ pub struct PaxosVote {
     /// The acceptor's state before the step; the default for an `Accept`.
     pub state: PaxosRecord,
     /// Result of each of [`PaxosReads::rows`]. A bundle with a cut says nothing about the rows beyond it.
-    pub rows: SmallVec<[Option<RecordBytes>; 1]>,
+    pub rows: SmallVec<Option<RecordBytes>, 1>,
     /// Those of [`PaxosReads::receipts`] that exist.
     pub receipts: Vec<Receipt>,
     /// Latest write time in the partition, if it was [requested](PaxosReads::written); otherwise zero.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 /// One item for each row of a [`SiblingWrite`](super::SiblingWrite), in the same order.
-pub type PerRow<T> = SmallVec<[T; 1]>;
+pub type PerRow<T> = SmallVec<T, 1>;
 
 /// A write to one row of a `siblings` table.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

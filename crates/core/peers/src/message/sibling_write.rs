@@ -7,7 +7,6 @@ use dunlin_types::limits::MUTATION_CHANGES_MAX;
 use dunlin_types::partition::key;
 use dunlin_types::record::{Bundle, SiblingSet};
 use dunlin_types::{Key, Record, TableDef};
-use smallvec::smallvec;
 
 impl SiblingWrite {
     /// Returns the size of the keys and values in bytes.
@@ -59,7 +58,7 @@ impl SiblingWrite {
     #[inline]
     pub fn split(&self, record: Option<Record>) -> PerRow<SiblingSet> {
         if let Some(Record::Siblings(set)) = record {
-            return smallvec![set];
+            return [set].into();
         }
         let of = |row| SiblingWrite::siblings_in(record.as_ref()?, row).cloned();
         self.rows.iter().map(|row| of(row).unwrap_or_default()).collect()

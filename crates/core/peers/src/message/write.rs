@@ -17,7 +17,7 @@ pub struct SiblingWrite {
     /// The partition's prefix if the rows are written as a bundle; `None` if the only row is written under its own key.
     pub prefix: Option<Key>,
     /// Rows in ascending order. The response has the causal context of the last one.
-    pub rows: SmallVec<[RowWrite; 1]>,
+    pub rows: SmallVec<RowWrite, 1>,
     /// Request id that makes a client's retry idempotent.
     pub request_id: Option<RequestId>,
     /// Consistency level: the number of acknowledgements to wait for.

@@ -18,7 +18,7 @@ const SHARD_REGISTERS_MAX: usize = 8192;
 const RETRY_ROUNDS_MAX: u32 = 8;
 
 /// Location of an acceptor's state in a Paxos table.
-pub type RegisterAddress = KeyAddress<SmallVec<[u8; 24]>>;
+pub type RegisterAddress = KeyAddress<SmallVec<u8, 24>>;
 
 /// A register with changes that recovery found unmodified for a whole round.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -178,7 +178,7 @@ impl UnfinishedRegisters {
 }
 
 fn address(at: KeyRef<'_>) -> RegisterAddress {
-    RegisterAddress { table: at.table, token: at.token, key: SmallVec::from_slice(at.key) }
+    RegisterAddress { table: at.table, token: at.token, key: SmallVec::from(at.key) }
 }
 
 /// Returns the acceptor's state that `record` holds. Other kinds of records are not decoded.

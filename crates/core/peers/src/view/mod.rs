@@ -304,8 +304,8 @@ impl View {
     }
 
     /// Groups the replicas `among` of `hosts` by data centre. Returns the groups of two or more in other data centres.
-    pub fn far_groups(&self, hosts: &[HostId], among: Mask) -> SmallVec<[Mask; 2]> {
-        let mut groups: SmallVec<[(&str, Mask); 2]> = SmallVec::new();
+    pub fn far_groups(&self, hosts: &[HostId], among: Mask) -> SmallVec<Mask, 2> {
+        let mut groups: SmallVec<(&str, Mask), 2> = SmallVec::new();
         for (index, host) in hosts.iter().enumerate() {
             let Some(center) = self.far_center(*host).filter(|_| among.contains(index)) else { continue };
             match groups.iter().position(|(name, _)| *name == center) {
@@ -476,7 +476,7 @@ impl View {
 
         for at in counted {
             let center_of = |host: HostId| placed.get(at)?.layout.data_center_of(host);
-            let data_centers: SmallVec<[&str; 8]> =
+            let data_centers: SmallVec<&str, 8> =
                 replicas.hosts.iter().map(|host| center_of(*host).unwrap_or("")).collect();
             let local = data_center.or_else(|| center_of(self.me)).unwrap_or(&self.data_center);
             CandidateReplicas { layout: layout(at), data_centers: &data_centers, local }

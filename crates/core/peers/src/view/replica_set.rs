@@ -8,9 +8,9 @@ use smallvec::SmallVec;
 #[derive(Clone, Debug)]
 pub struct ReplicaSet {
     /// Host ids of the replicas. Index `i` of a [`Mask`] stands for `hosts[i]`.
-    pub hosts: SmallVec<[HostId; 6]>,
+    pub hosts: SmallVec<HostId, 6>,
     /// Owners under each active ring layout, oldest first.
-    pub layouts: SmallVec<[Mask; 2]>,
+    pub layouts: SmallVec<Mask, 2>,
     /// Index into `layouts` of the ring layout that serves reads.
     pub read: usize,
     /// Replicas that are believed to be up.
@@ -78,9 +78,9 @@ impl ReplicaSet {
 
     /// Returns the indexes of the live replicas, sorted by the key that `preference` gives each.
     #[inline]
-    pub fn live_by<K: Ord>(&self, mut preference: impl FnMut(usize, HostId) -> K) -> SmallVec<[usize; 6]> {
+    pub fn live_by<K: Ord>(&self, mut preference: impl FnMut(usize, HostId) -> K) -> SmallVec<usize, 6> {
         // An insertion sort, since there are few.
-        let mut keys = SmallVec::<[K; 6]>::new();
+        let mut keys = SmallVec::<K, 6>::new();
         let mut order = SmallVec::new();
         for index in self.alive.indexes() {
             keys.push(preference(index, self.hosts[index]));

@@ -59,7 +59,7 @@ pub struct Environment<'a> {
     pub(crate) meter: &'a Meter<'a>,
     pub(super) omitted: OmittedFields,
     /// Values and times of the multi-cell columns that were read from the row.
-    assembled: RefCell<SmallVec<[(AssembledPart, Option<Bytes>); 4]>>,
+    assembled: RefCell<SmallVec<(AssembledPart, Option<Bytes>), 4>>,
     now: OnceCell<Option<Micros>>,
     /// Number of `timeuuid` values generated so far.
     timeuuids: Cell<u64>,

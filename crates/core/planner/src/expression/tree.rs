@@ -272,7 +272,7 @@ fn evaluate_slice(
 fn evaluate_arguments<'a>(
     arguments: impl IntoIterator<Item = &'a ExpressionNode>,
     evaluation: &Evaluation<'_>,
-) -> PlanResult<SmallVec<[Option<Bytes>; 4]>> {
+) -> PlanResult<SmallVec<Option<Bytes>, 4>> {
     let mut values = SmallVec::new();
     let mut bytes = 0;
     for argument in arguments {

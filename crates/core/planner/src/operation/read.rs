@@ -145,7 +145,7 @@ pub struct Grouping {
 }
 
 /// Serialised partition keys, without duplicates, in the order of their values.
-pub type PartitionKeys = SmallVec<[Key; 1]>;
+pub type PartitionKeys = SmallVec<Key, 1>;
 
 /// Partitions that a `SELECT` reads.
 #[derive(Debug, Clone, PartialEq)]

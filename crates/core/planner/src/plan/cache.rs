@@ -43,7 +43,7 @@ pub struct StatementShape<'a> {
     /// The session's keyspace, and the text with a marker for each literal. A marker is a letter for the kind
     /// of its literal, on which the validity of the syntax depends.
     key: Vec<u8>,
-    literals: SmallVec<[Literal; 4]>,
+    literals: SmallVec<Literal, 4>,
 }
 
 impl<'a> StatementShape<'a> {
@@ -106,7 +106,7 @@ impl<'a> StatementShape<'a> {
     /// Returns the statement's operation, given the plan of its shape from [`PlanCache::get`]. Returns `None` if a
     /// literal is invalid in its position, or [`PreparedStatement::bind`] fails.
     pub fn bind(self, plan: &PreparedStatement, schema: &Schema, meter: &Meter<'_>) -> Option<Operation> {
-        let mut values = SmallVec::<[BoundValue; 4]>::new();
+        let mut values = SmallVec::<BoundValue, 4>::new();
         for (literal, marker) in self.literals.into_iter().zip(plan.markers()) {
             values.push(BoundValue::Value(value_bytes(&marker.ty, literal).ok()?));
         }

@@ -83,7 +83,7 @@ pub(super) struct ChangeBuilder<'a> {
     table: &'a TableDef,
     timestamp: Option<Micros>,
     pub ttl_s: u32,
-    pub changes: SmallVec<[Change; 1]>,
+    pub changes: SmallVec<Change, 1>,
     pub lists: Vec<ListChange>,
     pub additions: Vec<Addition>,
 }

@@ -15,7 +15,7 @@ use dunlin_types::partition::key::ROW;
 use dunlin_types::partition::{KeyRange, KeyRanges};
 use dunlin_types::schema::{ColumnDef, ColumnKind, SortOrder};
 use dunlin_types::{BoundValue, Key, TableDef};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::cmp::Ordering;
 
 impl Restrictions {
@@ -63,11 +63,11 @@ impl Restrictions {
         filters: &mut Vec<ColumnFilter>,
     ) -> PlanResult<KeyRanges> {
         if !self.restricts_rows() {
-            return Ok(smallvec![KeyRange::rows()]);
+            return Ok([KeyRange::rows()].into());
         }
 
         let columns = &table.clustering()[self.prefix_length()..];
-        let mut bounds = SmallVec::<[(Comparison, KeyValues); 2]>::new();
+        let mut bounds = SmallVec::<(Comparison, KeyValues), 2>::new();
         let mut excluded = Vec::new();
         let mut has_pattern = false;
         for Restriction { columns: positions, constraint } in &self.bounds {
@@ -80,9 +80,7 @@ impl Restrictions {
                     has_pattern = true;
                     let pattern = &operand.values(columns, environment)?[0];
                     match like_bounds(&columns[0].ty, pattern) {
-                        Some(ends) => {
-                            bounds.extend(ends.into_iter().map(|(side, end)| (side, smallvec![end])))
-                        }
+                        Some(ends) => bounds.extend(ends.into_iter().map(|(side, end)| (side, [end].into()))),
                         None => {
                             filters.push(ColumnFilter { column: columns[0].id, test: like_test(pattern)? })
                         }
@@ -102,7 +100,7 @@ impl Restrictions {
                 continue;
             }
 
-            let mut ranges: KeyRanges = smallvec![KeyRange::with_prefix(prefix.clone())];
+            let mut ranges: KeyRanges = [KeyRange::with_prefix(prefix.clone())].into();
             if has_pattern && values.len() >= table.clustering_length_min() {
                 // In a compact table the prefix can itself be a row, whose null matches no pattern.
                 ranges[0].start = KeyRange::single(&prefix).end;

@@ -30,7 +30,7 @@ pub(super) struct Restriction {
 #[derive(Debug, Default)]
 pub(super) struct Restrictions {
     /// `=` or `IN` for each partition key column, in key order; empty for a scan.
-    pub partition: SmallVec<[Restriction; 1]>,
+    pub partition: SmallVec<Restriction, 1>,
     /// Bounds of a scan, or a filter on the named partitions.
     pub tokens: Vec<TokenRestriction>,
     /// `=` or `IN` for a prefix of the clustering columns, in key order.

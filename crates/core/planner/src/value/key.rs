@@ -18,7 +18,7 @@ use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::{ROW, is_row, prefix_end};
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};
 use dunlin_types::{ErrorCode, Key, TableDef};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use dunlin_cql::value::ordered::{encode_ordered, is_lossy};
 
@@ -27,7 +27,7 @@ use dunlin_cql::value::ordered::{encode_ordered, is_lossy};
 const ROUNDED_BYTES_MAX: usize = 32;
 
 /// Values of the partition key columns or of the clustering columns, in key order.
-pub type KeyValues = SmallVec<[Bytes; 4]>;
+pub type KeyValues = SmallVec<Bytes, 4>;
 
 /// Serialises one value for each partition key column. A composite key has the form that drivers hash: a
 /// 2-byte length, the value and a zero byte for each column.
@@ -94,7 +94,7 @@ fn composite(values: &[Bytes]) -> Result<Bytes, PlanError> {
 /// Fails if the bytes are not a partition key of the table.
 pub fn partition_values(table: &TableDef, key: &Bytes) -> Result<KeyValues, PlanError> {
     if let [column] = table.partition_key() {
-        return Ok(smallvec![if column.ty == ColumnType::Bigint { flip_sign_bit(key) } else { key.clone() }]);
+        return Ok([if column.ty == ColumnType::Bigint { flip_sign_bit(key) } else { key.clone() }].into());
     }
     let mut rest = key.clone();
     let component = |_| {
@@ -156,7 +156,7 @@ fn read_clustering(
 pub struct ClusteringValues {
     buffer: Vec<u8>,
     /// Offset at which each value ends.
-    ends: SmallVec<[usize; 4]>,
+    ends: SmallVec<usize, 4>,
 }
 
 impl ClusteringValues {

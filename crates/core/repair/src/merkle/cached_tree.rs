@@ -155,7 +155,8 @@ impl CachedTree {
     /// Halves the number of leaves, unless there is only one.
     pub(super) fn fold(&mut self) {
         if self.leaves.len() > 1 {
-            self.leaves = self.leaves.chunks_exact(2).map(|pair| pair[0].join(pair[1])).collect();
+            self.leaves =
+                self.leaves.as_chunks::<2>().0.iter().map(|[left, right]| left.join(*right)).collect();
             self.unsaved = vec![true; self.leaves.len()];
         }
     }

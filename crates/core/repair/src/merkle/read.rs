@@ -180,7 +180,7 @@ impl RepairReader {
         let listed: Result<Vec<_>, _> =
             page.entries.into_iter().map(|entry| summary(entry, horizon)).collect();
         pause.await;
-        Ok(Some(listed?).filter(|_| !page.more))
+        Ok((!page.more).then_some(listed?))
     }
 
     /// Lists summaries of the records of a slice until `budget` is spent. Also returns the position after which

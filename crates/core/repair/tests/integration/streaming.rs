@@ -363,15 +363,13 @@ fn new_owner_gets_the_siblings_of_all_owners() {
     let mut cluster = RepairTestCluster::new(4, 3);
     cluster.schema = schema_with(&[TABLE], ConflictMode::Siblings);
     cluster.grow(&[0, 1, 2, 3]);
-    for node in 0..3 {
+    for (index, node) in cluster.nodes.iter().enumerate().take(3) {
         let value = RecordValue { written: Micros(1), expires: None, data: Some("value".into()) };
         let mut set = SiblingSet::default();
-        set.write(&Context::new(), Actor { host: host(node), generation: Generation(1) }, 1, value);
+        set.write(&Context::new(), Actor { host: host(index), generation: Generation(1) }, 1, value);
         let record = Record::Siblings(set);
         for vnode in 0..16u64 {
-            cluster.nodes[node]
-                .store
-                .load(KeyRef::new(TABLE, Token(vnode << 60), &vnode.to_be_bytes()), &record);
+            node.store.load(KeyRef::new(TABLE, Token(vnode << 60), &vnode.to_be_bytes()), &record);
         }
     }
     let progress = cluster.sync(3).unwrap();

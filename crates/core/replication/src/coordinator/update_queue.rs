@@ -120,7 +120,7 @@ impl Drop for QueuePlace<'_> {
         let Some(queue) = queues.by_partition.get_mut(&self.partition) else { return };
         let to_wake = if queue.is_front(self.number) { WOKEN_TOGETHER } else { 0 };
         queue.waiters.remove(&self.number);
-        let wakers: SmallVec<[Waker; 2]> =
+        let wakers: SmallVec<Waker, 2> =
             queue.waiters.values_mut().take(to_wake).filter_map(Option::take).collect();
 
         let ended = if queue.waiters.is_empty() { queues.by_partition.remove(&self.partition) } else { None };

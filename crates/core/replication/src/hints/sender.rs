@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Some owners of a token.
-pub(super) type Owners = SmallVec<[HostId; 6]>;
+pub(super) type Owners = SmallVec<HostId, 6>;
 
 /// Result of sending hints to several owners.
 #[derive(Default)]

@@ -239,7 +239,7 @@ impl<C: Call> EndedCall<C> {
 
 /// Small set of futures that are awaited together. Every wake-up polls all of them: with only one future per
 /// replica, that is cheaper than tracking which one is ready.
-pub struct ReplicaCalls<F>(SmallVec<[F; 3]>);
+pub struct ReplicaCalls<F>(SmallVec<F, 3>);
 
 impl<F> Default for ReplicaCalls<F> {
     fn default() -> ReplicaCalls<F> {

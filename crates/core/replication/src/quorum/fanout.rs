@@ -116,7 +116,7 @@ impl<'a, C: Call> Fanout<'a, C> {
                 group.intersects(target.counted()) && (is_strong(target.level) || !target.is_met_by(is_near));
             let kind = if is_awaited { RelayKind::Awaited } else { RelayKind::Background };
 
-            let hosts: SmallVec<[HostId; 3]> = target.hosts(group).collect();
+            let hosts: SmallVec<HostId, 3> = target.hosts(group).collect();
             let calls = call_through_relay(self.core, view, &hosts, (body.clone(), kind), self.deadline);
             for (index, call) in group.indexes().zip(calls) {
                 self.start(index, Execution::Remote(call), now);
@@ -195,7 +195,7 @@ impl<'a, C: Call> Fanout<'a, C> {
 }
 
 /// Positions among the targets of a [`RangeFanout`].
-pub type TargetPositions = SmallVec<[usize; 2]>;
+pub type TargetPositions = SmallVec<usize, 2>;
 
 /// Calls of kind `C` for a request that must meet its level in each of several targets. One call to a node can
 /// count for many of them.

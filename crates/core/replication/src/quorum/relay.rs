@@ -61,7 +61,7 @@ pub(crate) fn call_through_relay(
     hosts: &[HostId],
     (body, kind): (Bytes, RelayKind),
     deadline: MonoTime,
-) -> SmallVec<[PendingResponse; 3]> {
+) -> SmallVec<PendingResponse, 3> {
     let peers = hosts.iter().map(|host| &view.peers[host]);
     let relay = Arc::clone(&view.peers[&choose_relay(core, view, hosts)]);
     let others: Vec<HostId> = hosts.iter().copied().filter(|host| *host != relay.host).collect();

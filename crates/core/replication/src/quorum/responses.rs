@@ -22,7 +22,7 @@ pub struct Responses<'a> {
     pub target: &'a RequestTarget,
     tally: QuorumTally<'a>,
     /// Last outcome by replica index; `None` until there is one.
-    pub(crate) outcomes: SmallVec<[Option<ReplicaOutcome>; 6]>,
+    pub(crate) outcomes: SmallVec<Option<ReplicaOutcome>, 6>,
     /// Replicas that were called, or have an outcome without a call.
     called: Mask,
     pub(super) fallback_failures: Vec<FallbackFailure>,
@@ -32,7 +32,7 @@ impl<'a> Responses<'a> {
     /// Creates the state of a request that has not been sent.
     #[inline]
     pub fn new(target: &'a RequestTarget) -> Responses<'a> {
-        let outcomes = SmallVec::from_elem(None, target.replicas.hosts.len());
+        let outcomes = smallvec::from_elem(None, target.replicas.hosts.len());
         Responses {
             target,
             tally: target.tally(),

@@ -244,7 +244,7 @@ impl RequestTarget {
 
     /// Returns the live, readable replicas in the order in which they are read. Preference goes to owners in the ring
     /// layout that serves reads, then near and responsive replicas, then this node, then the lowest latency.
-    pub(crate) fn read_order(&self, core: &Arc<ReplicationCore>, now: MonoTime) -> SmallVec<[usize; 6]> {
+    pub(crate) fn read_order(&self, core: &Arc<ReplicationCore>, now: MonoTime) -> SmallVec<usize, 6> {
         self.read_order_by(core, now, |host, latency| (host != self.view.me, latency))
     }
 
@@ -255,7 +255,7 @@ impl RequestTarget {
         core: &Arc<ReplicationCore>,
         now: MonoTime,
         cost: impl Fn(HostId, u64) -> K,
-    ) -> SmallVec<[usize; 6]> {
+    ) -> SmallVec<usize, 6> {
         let RequestTarget { view, replicas, .. } = self;
         let me = core.me();
         let read_mask = replicas.read_mask();

@@ -138,7 +138,7 @@ pub enum ReadStep {
 /// Collects and compares the replies of one read.
 #[derive(Clone, Debug, Default)]
 pub struct ReadTracker {
-    replies: SmallVec<[(usize, ReadReply); 3]>,
+    replies: SmallVec<(usize, ReadReply), 3>,
     hasher: ReadHasher,
 }
 

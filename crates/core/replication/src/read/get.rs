@@ -200,7 +200,7 @@ pub(crate) struct ReadExecutor<'a> {
     /// Time before which all counted hints had been delivered at that start, if the table can have any.
     handed_off: Option<Micros>,
     /// Indexes of the live replicas, in the order in which they are queried.
-    order: SmallVec<[usize; 6]>,
+    order: SmallVec<usize, 6>,
     pub(super) fanout: Fanout<'a, ReadCall<'a>>,
     pub(super) tracker: ReadTracker,
     pub(super) kept: KeptRecords,

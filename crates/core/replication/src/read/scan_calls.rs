@@ -39,7 +39,7 @@ struct UnsentCalls(BTreeMap<(HostId, bool), ScanAssignment>);
 
 impl UnsentCalls {
     /// Chooses as many replicas of each target, in its order, as the level requires.
-    fn first(targets: &[RequestTarget], orders: &[SmallVec<[usize; 6]>]) -> UnsentCalls {
+    fn first(targets: &[RequestTarget], orders: &[SmallVec<usize, 6>]) -> UnsentCalls {
         let mut all = UnsentCalls::default();
         for (at, (target, order)) in targets.iter().zip(orders).enumerate() {
             let chosen = target.tally().choose(order.iter().copied());
@@ -55,7 +55,7 @@ impl UnsentCalls {
         &mut self,
         targets: TargetPositions,
         responses: &[Responses<'_>],
-        orders: &[SmallVec<[usize; 6]>],
+        orders: &[SmallVec<usize, 6>],
     ) {
         for at in targets {
             if responses[at].progress() == QuorumProgress::Pending
@@ -76,7 +76,7 @@ impl UnsentCalls {
 
 /// Returns for each target the order in which its replicas are called, such that the nodes should finish at about the
 /// same time: each gets a number of targets that is inversely proportional to its latency.
-fn balanced_orders(core: &Arc<ReplicationCore>, targets: &[RequestTarget]) -> Vec<SmallVec<[usize; 6]>> {
+fn balanced_orders(core: &Arc<ReplicationCore>, targets: &[RequestTarget]) -> Vec<SmallVec<usize, 6>> {
     let me = core.me();
     let now = core.runtime.mono();
     let mut assigned = BTreeMap::<HostId, u64>::new();
@@ -143,7 +143,7 @@ async fn gather_once<C: Call>(
         targets.iter().map(|target| target.read_order(core, core.runtime.mono())).collect()
     };
     let mut unsent = UnsentCalls::first(targets, &orders);
-    let first: SmallVec<[HostId; 6]> = unsent.0.keys().map(|(host, _)| *host).collect();
+    let first: SmallVec<HostId, 6> = unsent.0.keys().map(|(host, _)| *host).collect();
 
     let mut fanout = RangeFanout::new(core, view, targets, deadline);
     let mut replies = Vec::new();
@@ -154,7 +154,7 @@ async fn gather_once<C: Call>(
         .unwrap_or_default();
     let delay = table.speculative_retry.scan_delay(hedge_delay).saturating_mul(size);
     let mut timer = core.timer(delay.min(core.remaining(deadline) / 2));
-    let mut late = SmallVec::<[HostId; 2]>::new();
+    let mut late = SmallVec::<HostId, 2>::new();
 
     loop {
         let all = fanout.responses();

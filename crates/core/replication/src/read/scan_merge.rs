@@ -17,7 +17,7 @@ use std::sync::Arc;
 const REPAIRS_MAX: usize = 32;
 
 /// The records that each replica has returned for one partition.
-type PartitionCopies<'a> = SmallVec<[(HostId, &'a [ScannedRecord]); 3]>;
+type PartitionCopies<'a> = SmallVec<(HostId, &'a [ScannedRecord]), 3>;
 
 /// One attempt to merge tokens that all have the replicas of `target`.
 #[derive(Clone, Copy)]

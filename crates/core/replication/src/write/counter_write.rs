@@ -43,8 +43,8 @@ impl PutRequest {
         let invalid = || {
             not_applied(ErrorCode::Invalid, "a counter can only be incremented or deleted", self.consistency)
         };
-        let mut row = SmallVec::<[RowCell; 2]>::new();
-        let mut amounts = SmallVec::<[(ColumnId, i64); 2]>::new();
+        let mut row = SmallVec::<RowCell, 2>::new();
+        let mut amounts = SmallVec::<(ColumnId, i64), 2>::new();
 
         for change in changes {
             let ChangeKind::Write { cells, elements, .. } = &change.kind else { continue };

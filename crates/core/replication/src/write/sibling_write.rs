@@ -14,7 +14,6 @@ use dunlin_types::record::Origin;
 use dunlin_types::record::row::{Row, encode_cells};
 use dunlin_types::schema::MARKER;
 use dunlin_types::{ClusterError, Context, Key, Micros, RecordValue, TableDef};
-use smallvec::smallvec;
 use std::collections::BTreeMap;
 
 impl PutRequest {
@@ -22,7 +21,7 @@ impl PutRequest {
     pub(crate) fn sibling_write(&self, wall: Micros) -> Result<SiblingWrite, Box<ClusterError>> {
         let key = self.key()?;
         let rows: PerRow<RowWrite> = match (&self.mutation.changes[..], self.only_row()) {
-            ([change], Some(row)) => smallvec![self.row_write(key.clone(), row, &[change], wall)?],
+            ([change], Some(row)) => [self.row_write(key.clone(), row, &[change], wall)?].into(),
             _ => {
                 let mut rows = PerRow::new();
                 for (row, changes) in self.changes_by_row()? {

@@ -25,7 +25,7 @@ const DECODED_BYTES_MAX: usize = 1024;
 pub(super) struct RecentChange {
     pub(super) position: u64,
     pub(super) token: Token,
-    pub(super) key: SmallVec<[u8; 32]>,
+    pub(super) key: SmallVec<u8, 32>,
     /// The written record if it holds range tombstones. The stored one also has all others of their period.
     pub(super) tombstones: Option<Arc<[u8]>>,
 }
@@ -34,7 +34,7 @@ impl RecentChange {
     /// Creates a change that has no position yet.
     pub(super) fn new(token: Token, key: &[u8], record: &[u8]) -> RecentChange {
         let tombstones = Record::is_range_tombstones(record).then(|| record.into());
-        RecentChange { position: 0, token, key: SmallVec::from_slice(key), tombstones }
+        RecentChange { position: 0, token, key: SmallVec::from(key), tombstones }
     }
 
     fn bytes(&self) -> u64 {

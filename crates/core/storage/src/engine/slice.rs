@@ -57,7 +57,7 @@ fn read(
     tombstone_bytes: usize,
     mode: ReadMode,
 ) -> Result<(Option<Bytes>, LogPosition), EngineError> {
-    let mut sstables: SmallVec<[&Arc<SsTable>; 16]> =
+    let mut sstables: SmallVec<&Arc<SsTable>, 16> =
         state.sstables.to_search(token, Some(prefix), mode).collect();
     let mut head =
         PartitionHead::new(token, prefix, WantedRows::Slice(slice, tombstone_bytes)).with_statics();

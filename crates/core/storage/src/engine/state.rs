@@ -137,8 +137,8 @@ impl LsmState {
         token: Token,
         read: impl FnOnce(&[TokenEntries<'_>]) -> R,
     ) -> R {
-        let shards: SmallVec<[_; 4]> = self.memtables().filter_map(|memtable| memtable.lock(token)).collect();
-        let entries: SmallVec<[_; 4]> = shards.iter().filter_map(|shard| shard.entries(token)).collect();
+        let shards: SmallVec<_, 4> = self.memtables().filter_map(|memtable| memtable.lock(token)).collect();
+        let entries: SmallVec<_, 4> = shards.iter().filter_map(|shard| shard.entries(token)).collect();
         read(&entries)
     }
 }

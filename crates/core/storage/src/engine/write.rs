@@ -230,7 +230,7 @@ impl Engine {
             // `position` is the end of the record; one less lies inside it, so its segment is
             // retained.
             let logged = LogPosition(position.0 - 1);
-            let mut changes = SmallVec::<[_; 1]>::new();
+            let mut changes = SmallVec::<_, 1>::new();
             let on_change = |key: &[u8], record: &[u8]| {
                 if recent.is_some() {
                     changes.push(RecentChange::new(token, key, record));

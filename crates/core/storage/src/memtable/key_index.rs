@@ -21,7 +21,7 @@ pub(super) struct KeyLeaf {
     pub(super) entries: Vec<ArenaAddress>,
     /// Upper bound of the entries' write times.
     pub(super) written_max: Hlc,
-    last_key: SmallVec<[u8; 40]>,
+    last_key: SmallVec<u8, 40>,
     /// Length of a prefix that all keys share.
     shared: usize,
     /// The [abbreviated](abbreviate) key of each entry.
@@ -39,7 +39,7 @@ impl KeyLeaf {
         let last = arena.key(entries[entries.len() - 1]);
         let shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
         let abbreviated = entries.iter().map(|at| abbreviate(&arena.key(*at)[shared..])).collect();
-        KeyLeaf { entries, written_max, last_key: SmallVec::from_slice(last), shared, abbreviated }
+        KeyLeaf { entries, written_max, last_key: SmallVec::from(last), shared, abbreviated }
     }
 
     /// Searches like [`slice::binary_search`] for a key that is not above the last.
@@ -70,7 +70,7 @@ impl KeyLeaf {
         };
         self.abbreviated.insert(offset, abbreviate(rest));
         if offset + 1 == self.entries.len() {
-            self.last_key = SmallVec::from_slice(key);
+            self.last_key = SmallVec::from(key);
         }
     }
 }

@@ -183,7 +183,7 @@ impl Memtable {
         index_bytes: &mut u64,
     ) -> Result<MergeEffect, EngineError> {
         let terms = |stored| self.indexes.iter().map(|index| index.terms(key, stored)).collect();
-        let old: Option<SmallVec<[RecordTerms; 2]>> = comparable_record(shard, token, key).map(terms);
+        let old: Option<SmallVec<RecordTerms, 2>> = comparable_record(shard, token, key).map(terms);
         let effect = shard.merge(&self.pool, token, key, record, positions)?;
         let compared = old.as_ref().and_then(|old| Some((old, comparable_record(shard, token, key)?)));
         for (number, index) in self.indexes.iter().enumerate() {

@@ -46,7 +46,7 @@ type MemtablePosting = (AbbreviatedTerm, Token, Box<[u8]>);
 
 /// The terms of one record, sorted and distinct.
 #[derive(Default, PartialEq, Eq)]
-pub(super) struct RecordTerms(SmallVec<[AbbreviatedTerm; 2]>);
+pub(super) struct RecordTerms(SmallVec<AbbreviatedTerm, 2>);
 
 impl RecordTerms {
     fn without(&self, other: &RecordTerms) -> impl Iterator<Item = AbbreviatedTerm> {

@@ -250,7 +250,7 @@ impl SegmentVerifier {
     /// Adds an entry of a data block.
     fn add_entry(&mut self, key: &[u8], record: &[u8], block: usize, entry: usize) {
         let Some(extractor) = &self.extractor else { return };
-        let mut hashes = SmallVec::<[u64; 4]>::new();
+        let mut hashes = SmallVec::<u64, 4>::new();
         extractor.terms(key, record, &mut |term| hashes.push(posting_hash(term, block, entry)));
         hashes.sort_unstable();
         hashes.dedup();

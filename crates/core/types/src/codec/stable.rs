@@ -25,7 +25,7 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
 ///
 /// Panics if the type's `Serialize` implementation fails, or writes a sequence of unknown length. That would be a bug.
 pub fn append(out: &mut Vec<u8>, value: &impl Serialize) {
-    *out = postcard::to_extend(value, std::mem::take(out)).expect("stored types always serialise");
+    postcard::to_extend(value, out).expect("stored types always serialise");
 }
 
 /// Decodes the output of [`encode`]; see [`ByteReader::value`].

@@ -23,7 +23,7 @@ pub struct KeyRange {
 }
 
 /// Non-empty, disjoint ranges in ascending order.
-pub type KeyRanges = SmallVec<[KeyRange; 1]>;
+pub type KeyRanges = SmallVec<KeyRange, 1>;
 
 impl KeyRange {
     /// Returns the range of all rows, without the static row.

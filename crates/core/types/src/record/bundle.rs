@@ -113,7 +113,7 @@ impl<R: BundleMember> Bundle<R> {
 #[derive(Debug, Default)]
 pub struct RawBundle<'a> {
     /// Key suffixes in ascending order, with their encoded records.
-    pub members: SmallVec<[(&'a [u8], &'a [u8]); 4]>,
+    pub members: SmallVec<(&'a [u8], &'a [u8]), 4>,
     /// Position at which the read stopped; `None` if the bundle is complete.
     pub cut: Option<Cut>,
 }

@@ -153,7 +153,7 @@ fn encode_receipts(receipts: &[Receipt]) -> Bytes {
     if receipts.is_empty() {
         return Bytes::new();
     }
-    let mut sorted: SmallVec<[&Receipt; 16]> = receipts.iter().collect();
+    let mut sorted: SmallVec<&Receipt, 16> = receipts.iter().collect();
     // Ids sort as their key suffixes do.
     sorted.sort_by_key(|receipt| receipt.id);
     sorted.dedup_by_key(|receipt| receipt.id);

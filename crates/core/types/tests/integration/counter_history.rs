@@ -111,7 +111,9 @@ fn run(seed: u64) {
 
     for replica in &mut replicas {
         sent.reverse();
-        sent.iter().for_each(|version| replica.merge(version));
+        for version in &sent {
+            replica.merge(version);
+        }
         replica.check(seed);
     }
     assert!(replicas.iter().all(|replica| replica.set == replicas[0].set), "seed {seed}");

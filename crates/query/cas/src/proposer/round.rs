@@ -363,7 +363,7 @@ struct CommittedRows {
     rows: RecordBytes,
     started: Micros,
     view: Arc<View>,
-    hosts: SmallVec<[HostId; 6]>,
+    hosts: SmallVec<HostId, 6>,
 }
 
 impl CommittedRows {

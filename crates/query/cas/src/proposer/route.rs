@@ -48,7 +48,7 @@ struct ProposalAttempts<'a> {
     deadline: MonoTime,
     /// Each ends by the deadline.
     calls: ReplicaCalls<BoxFuture<'a, (HostId, ProposeResult)>>,
-    running: SmallVec<[HostId; 2]>,
+    running: SmallVec<HostId, 2>,
     /// Proposers that have failed since the last pause.
     failed: Vec<HostId>,
     last_error: Option<Box<ClusterError>>,

@@ -44,7 +44,7 @@ pub struct AccessedKeys {
     keys: AccessKeys,
 }
 
-type AccessKeys = SmallVec<[(u64, AccessMode); 2]>;
+type AccessKeys = SmallVec<(u64, AccessMode), 2>;
 
 impl AccessedKeys {
     /// Returns the keys that a statement reads or writes and how it uses them, or `None` if it accesses no

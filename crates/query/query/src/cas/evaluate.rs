@@ -112,9 +112,9 @@ fn changes(
     input: &CasInput<'_>,
     stored: &StoredRows<'_>,
     statement: CasStatement,
-) -> Result<SmallVec<[Change; 1]>, QueryError> {
+) -> Result<SmallVec<Change, 1>, QueryError> {
     let CasStatement { changes, lists, additions, .. } = statement;
-    let mut changes: SmallVec<[Change; 1]> =
+    let mut changes: SmallVec<Change, 1> =
         changes.into_iter().map(|(kind, ttl_s)| Change { ttl_s, ..kind.into() }).collect();
 
     if stored.table.has_counters() {
@@ -218,7 +218,7 @@ fn increment_counters(
     additions: &[Addition],
     changes: &mut [Change],
 ) -> Result<(), QueryError> {
-    let mut increments = SmallVec::<[Increment; 2]>::new();
+    let mut increments = SmallVec::<Increment, 2>::new();
     for &Addition { change, column, ref value, .. } in additions {
         if let ChangeKind::Write { row, .. } = &changes[change].kind {
             increments.push(Increment { row: row.clone(), column, change, delta: number(value)? });

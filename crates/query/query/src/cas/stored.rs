@@ -59,7 +59,7 @@ impl<'a> StoredRows<'a> {
     }
 
     /// Returns the live siblings of a row, as a read by the same client shows them.
-    pub fn versions(&self, suffix: &[u8]) -> Result<SmallVec<[LiveCells; 1]>, QueryError> {
+    pub fn versions(&self, suffix: &[u8]) -> Result<SmallVec<LiveCells, 1>, QueryError> {
         let Some(record) = self.record(suffix).map(Record::to_bytes) else { return Ok(SmallVec::new()) };
         // Beside a row, reads in both protocols show only the latest static values.
         let reduces = self.reduces || suffix == [STATICS] && self.has_live_row();

@@ -40,7 +40,7 @@ impl Budget {
     /// Deducts `bytes` if that leaves `spare`.
     fn take(&self, bytes: usize, spare: usize) -> bool {
         let take = |left: usize| left.checked_sub(bytes).filter(|left| *left >= spare);
-        self.available.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.available.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
     fn release(&self, bytes: usize) {
@@ -90,7 +90,7 @@ impl BudgetReservation {
             let missing = bytes - self.bytes;
             let take = |left: usize| Some(left.saturating_sub(missing));
             let (Ok(left) | Err(left)) =
-                self.budget.available.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+                self.budget.available.try_update(Ordering::Relaxed, Ordering::Relaxed, take);
             self.bytes += left.min(missing);
         }
     }

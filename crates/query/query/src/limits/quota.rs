@@ -40,7 +40,7 @@ impl Quota {
     pub fn has_room(&mut self, used: usize) -> bool {
         if used >= self.share + self.borrowed {
             let take = |left: usize| (left > 0).then(|| left.saturating_sub(BORROW));
-            let left = self.pool.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+            let left = self.pool.try_update(Ordering::Relaxed, Ordering::Relaxed, take);
             self.borrowed += left.map_or(0, |left| left.min(BORROW));
         }
         used < self.share + self.borrowed

@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 /// A multi-cell column with a live element has its [block](RawColumn::Elements), which is decoded only on demand.
 #[derive(Default)]
 pub(crate) struct LiveCells {
-    entries: SmallVec<[(ColumnId, RecordValue); 2]>,
+    entries: SmallVec<(ColumnId, RecordValue), 2>,
     /// Expiry of the row marker, if that is live and the row is not a single cell, which has the same.
     pub marker: Option<Option<Micros>>,
     /// Whether this version is a deletion of the row.
@@ -85,7 +85,7 @@ pub(crate) fn cell_value(column: &ColumnDef, cell: &RecordValue, now: Micros) ->
 #[derive(Default)]
 pub(crate) struct DecodedRow {
     /// Distinct live siblings; none if the row is deleted or has expired.
-    pub versions: SmallVec<[LiveCells; 1]>,
+    pub versions: SmallVec<LiveCells, 1>,
     /// Number of siblings that were reduced to the single entry of `versions`, if there were several.
     pub reduced: usize,
     /// Causal context, if the result needs it.
@@ -231,7 +231,7 @@ impl RowDecoder<'_> {
         if let Some(members) = self.table.members_column() {
             siblings = alternatives(siblings, members.id, self.now);
         }
-        let mut ends = SmallVec::<[Micros; 4]>::new();
+        let mut ends = SmallVec::<Micros, 4>::new();
         siblings.retain(|sibling| {
             let Some(cells) = self.cells_of_row(sibling).filter(|cells| self.needs_context || matches(cells))
             else {

@@ -106,7 +106,7 @@ impl PartitionReader<'_> {
         let table = &*page.request.table;
         let statics = Some(encoded(table, &records[0])).filter(|row| row.suffix == [STATICS]);
         let rest = &records[usize::from(statics.is_some())..];
-        let mut rows: SmallVec<[_; 2]> = rest.iter().map(|record| encoded(table, record)).collect();
+        let mut rows: SmallVec<_, 2> = rest.iter().map(|record| encoded(table, record)).collect();
         rows.retain(|row| !table.is_clustered() || KeyRange::any_contains(&request.rows, row.suffix));
         if request.reversed {
             rows.reverse();

@@ -2,13 +2,13 @@
 
 use dunlin_planner::Operation;
 use dunlin_types::TableId;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// One statement's use of user tables.
 #[derive(Debug, Default)]
 pub struct TableAccess {
     /// The lineage of each table, which outlasts a `TRUNCATE`. Only a batch can have several.
-    pub tables: SmallVec<[TableId; 2]>,
+    pub tables: SmallVec<TableId, 2>,
     /// Whether the statement writes.
     pub is_write: bool,
     /// Number of deleted or expired rows that the coordinator skipped.
@@ -20,10 +20,10 @@ impl TableAccess {
     #[inline]
     pub(crate) fn of(operation: &Operation) -> TableAccess {
         let (tables, is_write) = match operation {
-            Operation::Write(write) => (smallvec![write.table.lineage], true),
-            Operation::Select(select) => (smallvec![select.table.lineage], false),
+            Operation::Write(write) => ([write.table.lineage].into(), true),
+            Operation::Select(select) => ([select.table.lineage].into(), false),
             Operation::Batch(batch) => {
-                let mut tables = SmallVec::<[TableId; 2]>::new();
+                let mut tables = SmallVec::<TableId, 2>::new();
                 for write in &batch.writes {
                     if let Err(at) = tables.binary_search(&write.table.lineage) {
                         tables.insert(at, write.table.lineage);

@@ -28,7 +28,7 @@ pub(super) struct ReportedChange {
     /// The merged records of a row, or the range tombstones as they were reported.
     pub record: RecordBytes,
     /// Record of each owner. For range tombstones that is `record` if the owner has all of them, or else nothing.
-    pub stored: SmallVec<[(HostId, PositionedRecord); 3]>,
+    pub stored: SmallVec<(HostId, PositionedRecord), 3>,
 }
 
 impl ReportedChange {

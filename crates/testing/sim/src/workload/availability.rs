@@ -334,11 +334,11 @@ impl QuorumClient {
     async fn count_locally(&mut self, counts: &mut LocalCounts) {
         let amount = 1_u64 << (2 * counts.sent.count_ones());
         counts.sent |= amount;
-        for key in 0..MOVED_KEYS {
+        for (key, acknowledged) in counts.acknowledged.iter_mut().enumerate() {
             let using = "USING CONSISTENCY LOCAL_QUORUM AND TIMEOUT 500ms";
             let update = format!("UPDATE moved.n {using} SET n = n + {amount} WHERE k = {key};");
             if self.execute(&update).await.is_ok() {
-                counts.acknowledged[key] |= amount;
+                *acknowledged |= amount;
             }
         }
     }

@@ -334,9 +334,9 @@ impl<'a> Sweep<'a> {
         out: &mut Vec<Violation>,
     ) {
         let mut dead = BitSet::new();
-        for number in 0..self.pasts.writes.len() {
+        for (number, past) in self.pasts.must.iter().enumerate() {
             if obligations.iter().any(|obligation| obligation.contains(number)) {
-                dead.union_with(&self.pasts.must[number]);
+                dead.union_with(past);
             }
         }
         let single = shown.iter().filter(|number| !self.pasts.writes[**number].may_be_double);

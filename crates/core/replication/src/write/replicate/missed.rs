@@ -48,7 +48,7 @@ impl MissedReplicas {
         }
     }
 
-    fn take_due(&mut self, view: &View, hosts: &[HostId]) -> SmallVec<[QueueTarget; 3]> {
+    fn take_due(&mut self, view: &View, hosts: &[HostId]) -> SmallVec<QueueTarget, 3> {
         let mut due = std::mem::take(&mut self.failed);
         let mut targets = SmallVec::new();
         for group in view.far_groups(hosts, Mask::ALL) {

@@ -21,7 +21,7 @@ pub(super) struct ReplicaOrder<'a> {
     core: &'a ReplicationCore,
     target: &'a RequestTarget,
     /// Indexes of the replicas, best first.
-    order: SmallVec<[usize; 6]>,
+    order: SmallVec<usize, 6>,
     /// Live replicas that are not silent, and have not been asked.
     spare: Mask,
     /// Replicas that have given up, and the time at which the last one did.

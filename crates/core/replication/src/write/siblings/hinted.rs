@@ -80,7 +80,7 @@ impl Coordinator {
 
         let key = request.key();
         let fallbacks = if level == Consistency::Any && !target.is_sloppy {
-            let others: SmallVec<[HostId; 6]> =
+            let others: SmallVec<HostId, 6> =
                 target.replicas.hosts.iter().copied().filter(|host| *host != core.me()).collect();
             let created = core.runtime.wall();
             let hint = Hint {

@@ -48,7 +48,7 @@ pub fn decode_number(data: &[u8]) -> Option<i64> {
 pub fn value<'a>(elements: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>) -> Option<i64> {
     let mut sum = None::<i64>;
     // The run of each share, and the total to subtract from it.
-    let mut runs = SmallVec::<[(&[u8], i64); 8]>::new();
+    let mut runs = SmallVec::<(&[u8], i64), 8>::new();
     for (path, data) in elements {
         if let Some(total) = data.and_then(decode_number) {
             sum = Some(total.wrapping_add(sum.unwrap_or(0)));

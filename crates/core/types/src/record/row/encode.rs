@@ -36,7 +36,7 @@ pub fn encode_cells(written: Hlc, expires: Option<Micros>, cells: &[(u16, Option
 }
 
 fn encode_any_cells(written: Hlc, expires: Option<Micros>, cells: &[(u16, Option<Bytes>)]) -> RecordValue {
-    let mut raw = SmallVec::<[RawCell<'_>; 8]>::with_capacity(cells.len());
+    let mut raw = SmallVec::<RawCell<'_>, 8>::with_capacity(cells.len());
     for (column, data) in cells {
         let data = data.as_deref();
         let value = RawValue { origin: Origin::Client, written, expires: data.and(expires), data };

@@ -25,4 +25,4 @@ pub(super) use encode::{AsRawCell, encode_insert, encode_sorted, put_insert};
 pub(super) use merge::{merge_encoded, overwrites};
 pub(in crate::record) use raw::shared_prefix;
 pub use raw::{RawCell, RawColumn, RawElements, RawRow, is_single_cell, single_cell};
-pub(in crate::record) use removals::Removals;
+pub(in crate::record) use removals::RemovedPaths;

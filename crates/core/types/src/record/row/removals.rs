@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 /// No path of an element begins with that of another, so a whole path removes one element. A part of a path removes a
 /// member of a document with all below it, and the empty path a whole column.
 #[derive(Default)]
-pub(in crate::record) struct Removals<'a>(BTreeSet<(u16, &'a [u8])>);
+pub(in crate::record) struct RemovedPaths<'a>(BTreeSet<(u16, &'a [u8])>);
 
-impl Removals<'_> {
+impl RemovedPaths<'_> {
     /// Returns whether a path of `column` begins with a removed one.
     pub fn cover(&self, column: u16, mut path: &[u8]) -> bool {
         let removed: &BTreeSet<(u16, &[u8])> = &self.0;
@@ -26,7 +26,7 @@ impl Removals<'_> {
     }
 }
 
-impl<'a> Extend<(u16, &'a [u8])> for Removals<'a> {
+impl<'a> Extend<(u16, &'a [u8])> for RemovedPaths<'a> {
     fn extend<I: IntoIterator<Item = (u16, &'a [u8])>>(&mut self, paths: I) {
         self.0.extend(paths);
     }
@@ -43,7 +43,7 @@ mod tests {
             removed in prop::collection::vec((0u16..2, "[ab]{0,4}"), 0..6),
             (column, path) in (0u16..2, "[ab]{0,5}"),
         ) {
-            let mut removals = Removals::default();
+            let mut removals = RemovedPaths::default();
             removals.extend(removed.iter().map(|(column, path)| (*column, path.as_bytes())));
             let expected = removed.iter().any(|(of, prefix)| *of == column && path.starts_with(prefix));
             prop_assert_eq!(removals.cover(column, path.as_bytes()), expected);

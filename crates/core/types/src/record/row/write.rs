@@ -3,7 +3,7 @@
 use super::cells::{Row, RowCell};
 use super::list;
 use super::merge::{reconcile, sort_unique};
-use super::removals::Removals;
+use super::removals::RemovedPaths;
 use crate::mutation::{ElementChange, ElementOperation};
 use crate::record::value::{Origin, RecordValue};
 use crate::time::{Hlc, Micros};
@@ -72,7 +72,7 @@ impl Row {
         last_first: impl Iterator<Item = (&'a [(u16, Option<Bytes>)], &'a [ElementChange], Option<Micros>)>,
     ) -> Row {
         let mut all = Vec::new();
-        let mut removed = Removals::default();
+        let mut removed = RemovedPaths::default();
         let mut writes = last_first.peekable();
         while let Some((columns, elements, expires)) = writes.next() {
             let mut cells = Row::from_cells(Origin::Client, Micros(0), expires, columns).cells;

@@ -60,7 +60,7 @@ impl AsRawCell for DottedCell<'_> {
 pub(super) struct CellMap {
     pub bytes: Bytes,
     /// The rows in `bytes`.
-    pub rows: SmallVec<[RecordValue; 1]>,
+    pub rows: SmallVec<RecordValue, 1>,
 }
 
 impl CellMap {
@@ -155,7 +155,7 @@ impl<'a> Layer<'a> {
 
 /// Cursor over the cells of an encoded map, in [order](DottedCell::order).
 struct MapCursor<'a> {
-    actors: SmallVec<[Actor; 4]>,
+    actors: SmallVec<Actor, 4>,
     layers: Vec<Layer<'a>>,
     /// Index of the layer with the current cell.
     at: usize,
@@ -163,7 +163,7 @@ struct MapCursor<'a> {
 
 impl<'a> MapCursor<'a> {
     fn open(map: &'a [u8]) -> Result<MapCursor<'a>, DecodeError> {
-        let mut rows = SmallVec::<[_; 1]>::new();
+        let mut rows = SmallVec::<_, 1>::new();
         let mut reader = ByteReader::from_slice(read_layers(map, |row, dots| rows.push((row, dots)))?);
         let mut cursor = MapCursor { actors: SmallVec::new(), layers: Vec::with_capacity(rows.len()), at: 0 };
         while reader.remaining() > 0 {
@@ -215,7 +215,7 @@ fn encode(cells: &[DottedCell<'_>]) -> Vec<u8> {
         return out;
     }
 
-    let mut actors = SmallVec::<[Actor; 4]>::new();
+    let mut actors = SmallVec::<Actor, 4>::new();
     for cell in cells {
         if let Err(at) = actors.binary_search(&cell.dot.actor) {
             actors.insert(at, cell.dot.actor);

@@ -7,13 +7,13 @@ use super::cell_map::{CellMap, DottedCell, decode};
 use super::format6::{has_inherited, shown_rows};
 use super::set::SiblingSet;
 use crate::codec::DecodeError;
-use crate::record::row::{AsRawCell, RawCell, RawColumn, RawRow, Removals, Row, RowCell, is_single_cell};
+use crate::record::row::{AsRawCell, RawCell, RawColumn, RawRow, RemovedPaths, Row, RowCell, is_single_cell};
 use crate::record::value::{Origin, RawValue, RecordValue};
 use crate::schema::TableDef;
 use crate::time::{Hlc, Micros};
 use crate::version::{Context, Dot};
 
-/// Returns whether a cell is the [removal](Removals) of elements, which is not stored. An element tombstone of a key column
+/// Returns whether a cell is the [removal](RemovedPaths) of elements, which is not stored. An element tombstone of a key column
 /// is not: its path is the written form of the column's value.
 fn is_removal(table: &TableDef, cell: RawCell<'_>) -> bool {
     !cell.path.is_empty() && cell.value.is_deletion() && !is_key(table, cell.column)
@@ -76,7 +76,7 @@ impl SiblingSet {
 
         let (mut has_rival, mut is_alone) = (false, false);
         self.edit(table, now, &own, |cells, own| {
-            let mut removed = Removals::default();
+            let mut removed = RemovedPaths::default();
             let removals = own.iter().filter(|own| is_removal(table, own.as_raw()));
             removed.extend(removals.map(|own| (own.column, &own.path[..])));
             let mut of_column = (None, &own[..0]);

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 /// The cells that one write adds.
-type NewCells = SmallVec<[RowCell; 2]>;
+type NewCells = SmallVec<RowCell, 2>;
 
 /// Reason why an increment has changed nothing.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -111,10 +111,9 @@ impl SiblingSet {
         change: impl FnOnce(&mut Vec<DottedCell<'_>>) -> Result<NewCells, E>,
     ) -> Result<(), E> {
         let map = {
-            let new;
             let mut cells = self.mapped()?;
             cells.retain(|old| !table.columns.is_dropped(old.cell.column));
-            new = change(&mut cells)?;
+            let new = change(&mut cells)?;
             cells.extend(new.iter().map(|cell| DottedCell::new(dot, cell.as_raw())));
             cells.sort_by(DottedCell::order);
             CellMap::of(&cells)

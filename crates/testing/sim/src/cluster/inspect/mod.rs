@@ -30,7 +30,7 @@ impl SimCluster {
     /// Checks the ring layouts and queues of all running nodes periodically, forever. `table` is (keyspace,
     /// name), and `keys` returns the keys written to it so far.
     pub async fn inspect(self: Arc<Self>, table: (&str, &str), keys: impl Fn() -> Vec<Key>) {
-        for round in 0u64.. {
+        for round in 0..u64::MAX {
             let nodes = self.running_all();
             self.inspect_layouts(&nodes);
             self.inspect_members(&nodes, table);
