@@ -22,7 +22,7 @@ pub(crate) fn run(filter: &StepFilter) -> Result<()> {
     ])
 }
 
-/// Simulates 154 seeds derived from the commit, with the build of the tests.
+/// Simulates 178 seeds derived from the commit, with the build of the tests.
 fn seeds() -> Result<()> {
     let directory = prebuilt_or(|| {
         cargo(&format!("build --locked --profile test {TEST_FEATURES} --bin dunlin-sim")).run()?;
@@ -38,6 +38,7 @@ fn seeds() -> Result<()> {
         (24, "--tables availability"),
         (24, "--tables topology"),
         (24, "--tables places"),
+        (24, "--tables merging"),
     ];
     let commit = command("git", "rev-parse HEAD").read()?;
     for (seeds, tables) in sweeps {

@@ -75,6 +75,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("simulation-availability", &|| simulate(args, "sweep --tables availability", args.seeds)),
         ("simulation-topology", &|| simulate(args, "sweep --tables topology", args.seeds / 5)),
         ("simulation-places", &|| simulate(args, "sweep --tables places", args.seeds / 5)),
+        ("simulation-merging", &|| simulate(args, "sweep --tables merging", args.seeds)),
         ("simulation-indexes", &|| simulate(args, "sweep --tables indexes", args.seeds / 5)),
     ])
 }
@@ -135,7 +136,7 @@ fn macos() -> Result<()> {
 }
 
 fn clients() -> Result<()> {
-    require(&[("go", "Go 1.25 or newer"), ("pkg-config", "Debian packages pkg-config and libssl-dev")])?;
+    require(&[("go", "Go 1.27 or newer"), ("pkg-config", "Debian packages pkg-config and libssl-dev")])?;
     let has_venv = command("python3", "-c").arg("import ensurepip").succeeds();
     ensure!(has_venv, "not installed: Python's venv module (Debian package python3-venv)");
     println!("the drivers are downloaded into a temporary directory and into target/");

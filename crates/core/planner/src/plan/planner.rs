@@ -162,7 +162,8 @@ pub(super) fn system_table(
 pub(super) fn column<'t>(table: &'t TableDef, name: &str) -> PlanResult<&'t ColumnDef> {
     table.column(name).ok_or_else(|| match named_members(table, name) {
         Some(_) => invalid(
-            "a document can only be selected, set or changed: find it by its key, and test it with IF EXISTS or IF CONTEXT",
+            "a document can only be selected, set or changed: find it by its key or by an entry of \"$members\", and \
+             test it with IF EXISTS or IF CONTEXT",
         ),
         None => unknown_column(Some(table), table.columns(), name),
     })

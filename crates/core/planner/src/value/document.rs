@@ -25,7 +25,8 @@ use dunlin_types::TableDef;
 use dunlin_types::mutation::ElementOperation;
 use dunlin_types::record::DOCUMENT_OBJECT as OBJECT;
 use dunlin_types::schema::{ColumnDef, ColumnType};
-use std::borrow::Cow;
+use serde_json::Value;
+use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
 const ROOT: &str = "/";
@@ -85,16 +86,23 @@ fn check_depth(path: &str) -> PlanResult<()> {
     Ok(())
 }
 
-/// Returns valid JSON without the white space between its tokens, and thus on one line.
-fn compact(json: &str) -> Cow<'_, str> {
-    if !json.starts_with(['[', '{']) {
-        return json.into();
+/// Returns valid JSON on one line, without white space and with the fewest escapes. Libraries differ in both, which
+/// must not make their values conflict.
+fn compact(mut json: &str) -> String {
+    let mut out = String::with_capacity(json.len());
+    loop {
+        let (tokens, rest) = json.split_at(json.find('"').unwrap_or(json.len()));
+        out.extend(tokens.split_ascii_whitespace());
+        let Some(Ok(string)) = serde_json::Deserializer::from_str(rest).into_iter::<&RawValue>().next()
+        else {
+            return out;
+        };
+        let string = string.get();
+        // A lone surrogate is no text, and stays as it is.
+        match string.contains('\\').then(|| serde_json::from_str::<Value>(string)) {
+            Some(Ok(text)) => out.push_str(&text.to_string()),
+            _ => out.push_str(string),
+        }
+        json = &rest[string.len()..];
     }
-    let (mut in_string, mut is_escaped) = (false, false);
-    let is_kept = |c: &char| {
-        in_string ^= *c == '"' && !is_escaped;
-        is_escaped = *c == '\\' && !is_escaped;
-        in_string || !c.is_ascii_whitespace()
-    };
-    Cow::Owned(json.chars().filter(is_kept).collect())
 }

@@ -240,7 +240,7 @@ impl Proposer {
         let within = hedge_delay.saturating_mul(BUSY_HEDGE_DELAYS).min(core.remaining(deadline) / 2);
         let votes = timeout(&*core.runtime, within, self.read_voters(voters, slice, deadline)).await??;
 
-        let states: SmallVec<[_; 3]> = votes.iter().map(|vote| vote.state.summary()).collect();
+        let states: SmallVec<_, 3> = votes.iter().map(|vote| vote.state.summary()).collect();
         let record = votes.first()?.rows.first()?;
         if core.views.peek().supersedes(&voters.target.view)
             || !is_quiescent(&states)
@@ -334,7 +334,7 @@ impl Proposer {
         voters.target.check_reachable(&self.core).map_err(|failure| {
             let mut error = failure.into_write_error(WriteApplied::No);
             if voters.table().has_counters() {
-                error.message.push_str("; counter updates need a majority at every consistency level");
+                error.message.push_str("; counter updates need a majority at every consistency level, unless the table was created with conflicts = 'siblings'");
             }
             error
         })?;

@@ -79,7 +79,7 @@ impl ElementWriter<'_> {
 
         self.set(path, OBJECT)?;
         let mut members =
-            serde_json::Deserializer::from_str(json).deserialize_map(Members).map_err(malformed)?;
+            serde_json::Deserializer::from_str(json).deserialize_map(MemberList).map_err(malformed)?;
         members.sort_unstable_by(|one, other| one.0.cmp(&other.0));
         if let Some(pair) = members.windows(2).find(|pair| pair[0].0 == pair[1].0) {
             return Err(invalid(format!(
@@ -125,9 +125,9 @@ impl ElementWriter<'_> {
 }
 
 /// Lists the members of an object. A map would hide that a name occurs twice.
-struct Members;
+struct MemberList;
 
-impl<'de> Visitor<'de> for Members {
+impl<'de> Visitor<'de> for MemberList {
     type Value = Vec<(String, &'de RawValue)>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -188,6 +188,15 @@ impl Versioner<'_> {
     ) -> Result<SiblingSet, Box<ClusterError>> {
         let RowVersion { write, row, author, dot, time } = version;
         let mut set = prior.set.into_owned();
+        if self.table.members_column().is_some()
+            && set
+                .is_array_indexed_by(&version.changes(), time.wall)
+                .map_err(|error| version.corrupt(&error))?
+        {
+            let message = "the write names an element of an array, but an array is one value: write all of it, or put \
+                           an object in its place";
+            return Err(not_applied(ErrorCode::Invalid, message, write.consistency));
+        }
         let (before, read) = (set.data_bytes(), set.seen().clone());
         let excess = self.excess_dead(&set, seen);
         if !excess.is_empty() {

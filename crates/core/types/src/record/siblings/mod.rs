@@ -8,7 +8,7 @@
 //! | `set` | the record, its merge, and writes of whole rows |
 //! | `cell_map` | the cells of writes that may have lost others, each with its dot |
 //! | `change` | partial writes and renewals |
-//! | `objects` | the expiries that a patch of a document keeps |
+//! | `objects` | what a patch of a document leaves of the members around it |
 //! | `counters` | increments and deletions of counters |
 //! | `layers` | the rows that a read shows |
 //! | `format6` | rows of data format 6, which have copies of the cells of earlier writes |

@@ -16,6 +16,12 @@ pub(super) fn edit<'r>(
         return Ok(None);
     }
 
+    // It is far more often a slip, or a variable that is not set, than the name of a member.
+    if member.ends_with('/') {
+        return Err(HttpProblem::invalid(
+            "the path ends in a slash: remove that, or add the name of a member",
+        ));
+    }
     let is_any = |name| Ok::<_, HttpProblem>(matches!(request.tags(name)?, Some(EntityTags::Any)));
     if !member.is_empty() && (is_any("If-Match")? || is_any("If-None-Match")?) {
         return Err(HttpProblem::invalid(

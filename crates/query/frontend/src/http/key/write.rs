@@ -47,7 +47,8 @@ pub(in crate::http) async fn write(
         Method::PUT => decode::row(executor, request).await?,
         Method::PATCH if request.parameter("ttl").is_none() || !request.body.is_empty() => {
             return Err(HttpProblem::invalid(
-                "this table has no counters or documents, so PATCH renews the TTL: it needs ?ttl=SECONDS, and takes no body",
+                "this table has no counters or documents, so PATCH renews the TTL: it needs ?ttl=SECONDS, and takes no body; \
+                 to change some columns, send an UPDATE to /v1/statement",
             ));
         }
         _ => Vec::new(),

@@ -19,7 +19,6 @@ fn members_are_read_and_written_by_their_paths() {
             ),
             ("PATCH docs/a%2Fb/cart", r#"{"tea": null}"#, r#"{"cart":{"milk":1.0}}"#),
             ("PUT docs/a%2Fb/cart/x%2F~y", r#""z""#, r#"{"cart":{"milk":1.0,"x/~y":"z"}}"#),
-            ("DELETE docs/a%2Fb/cart/", "", r#"{"cart":{"milk":1.0,"x/~y":"z"}}"#),
             ("DELETE docs/a%2Fb/cart", "", "{}"),
             ("PUT docs/a%2Fb", r#"{"n": {"m": "é"}}"#, r#"{"n":{"m":"é"}}"#),
             ("PATCH docs/a%2Fb?ttl=600", "", r#"{"n":{"m":"é"}}"#),
@@ -110,6 +109,7 @@ fn conditions_and_retries_apply_to_patches() {
 fn requests_that_could_be_misread_change_nothing() {
     run(async {
         let mut client = connect().await;
+        client.put("docs/list", r#"{"tags": [1, 2]}"#).await;
         let operations = r#"[{"op": "add", "path": "/a", "value": 1}]"#;
         for (status, line, header, body, advice) in [
             (
@@ -124,11 +124,22 @@ fn requests_that_could_be_misread_change_nothing() {
             (400, "PATCH docs/a", None, "", "must be JSON"),
             (400, "PATCH docs/a/b?ttl=5", None, "", "whole document"),
             (400, "PUT docs/a/b", Some(("If-None-Match", "*")), "1", "ETag"),
+            (400, "DELETE docs/a/", None, "", "ends in a slash"),
+            (400, "PUT docs/list/tags/1", None, "3", "array is one value"),
+            (400, "PUT docs/list/tags/-/x", None, "3", "array is one value"),
+            (400, "DELETE docs/list/tags/0", None, "", "array is one value"),
+            (400, "PATCH docs/list", Some(("If-Match", "*")), r#"{"tags": {"0": 3}}"#, "array is one value"),
             (400, "GET docs/a/b?watch", None, "", "watch its document"),
         ] {
             let problem = client.expect(status, line, header.as_slice(), body).await.json();
             assert!(problem["detail"].as_str().unwrap().contains(advice), "{line}: {problem}");
         }
         client.get(404, "docs/a").await;
+        assert_eq!(client.get(200, "docs/list/tags").await.body, "[1,2]");
+
+        // An object may have such names.
+        client.put("docs/list/tags", r#"{"0": 1}"#).await;
+        client.put("docs/list/tags/1", "2").await;
+        assert_eq!(client.get(200, "docs/list/tags").await.body, r#"{"0":1,"1":2}"#);
     });
 }

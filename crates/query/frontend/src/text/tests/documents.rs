@@ -68,6 +68,7 @@ fn only_different_values_of_one_member_are_a_conflict() {
         (patch(r#"{"a": null}"#), patch(r#"{"a": {"y": 3}}"#), r#"{"a":{"y":3}}"#),
         ("DELETE FROM docs USING SEEN @".to_owned(), patch(r#"{"b": 1}"#), r#"{"b":1}"#),
         (patch(r#"{"a": [1]}"#), patch(r#"{"a": [ 1 ]}"#), r#"{"a":[1]}"#),
+        (patch(r#"{"a": ["\u00f8 \/"]}"#), patch(r#"{"a": ["ø /"]}"#), r#"{"a":["ø /"]}"#),
         (
             patch(r#"{"a": {"x": 5}}"#),
             patch(r#"{"a": {"x": 6}}"#),

@@ -11,6 +11,8 @@ use dunlin_check::oracle::{HistoryRead, KeyId, Rule, Violation};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{Consistency, ErrorCode};
+use futures::future::{Either, join, select};
+use std::pin::pin;
 
 /// Time within which a waiting poll must return an acknowledged write, in a run without faults.
 const WOKEN_WITHIN: Nanos = SECOND;
@@ -31,6 +33,8 @@ pub(super) struct SimWatcher {
     /// Whether wrong clocks may have made a token of this watcher seem outdated, which justifies a reset.
     may_have_sent_misdated_token: bool,
     machine: u32,
+    /// The `SINCE` clause of the last poll.
+    last_since: String,
 }
 
 impl SimWatcher {
@@ -46,6 +50,7 @@ impl SimWatcher {
             may_have_lost_owners: false,
             may_have_sent_misdated_token: false,
             machine: client.machine(),
+            last_since: String::new(),
             client,
         }
     }
@@ -85,10 +90,10 @@ impl SimWatcher {
             None if is_skipping => " AND SINCE NOW".to_owned(),
             None => String::new(),
         };
-        let text = format!("WATCH {} LIMIT {limit} {using} AND WAIT {wait_ms}ms{since};", self.scope.query);
+        let text = format!("WATCH {} LIMIT {limit} {using} AND WAIT {wait_ms}ms", self.scope.query);
         let (mut invoked, center) = (self.client.now(), self.client.data_center_of(&running));
         let misdated_before = self.misdated_tokens();
-        let reply = self.client.execute(running.clone(), &text).await;
+        let reply = self.execute_in_company(&running, &text, since).await;
         self.may_have_sent_misdated_token |= self.misdated_tokens() > misdated_before;
         self.may_have_lost_owners |=
             !self.client.cluster.knows_that_owners_stayed(&running, (KEYSPACE, TABLE));
@@ -121,6 +126,27 @@ impl SimWatcher {
             },
         )?;
         Ok(Some(page))
+    }
+
+    /// Executes a poll that continues `since` a token. Watchers draw their scopes, so they would seldom share a round. In
+    /// one run of four, the poll therefore has companions with this token and the one before, which are then cancelled.
+    async fn execute_in_company(
+        &mut self,
+        running: &RunningNode,
+        text: &str,
+        since: String,
+    ) -> Option<CqlReply> {
+        let before = std::mem::replace(&mut self.last_since, since.clone());
+        let execute =
+            async |since: &str| self.client.execute(running.clone(), &format!("{text}{since};")).await;
+        if !self.client.workload.options.seed.is_multiple_of(4) {
+            return execute(&since).await;
+        }
+        let companions = join(execute(&before), execute(&since));
+        match select(pin!(companions), pin!(execute(&since))).await {
+            Either::Left((_, poll)) => poll.await,
+            Either::Right((reply, _)) => reply,
+        }
     }
 
     /// Returns the number of tokens that were found outdated, if the clocks have differed enough to explain that.
