@@ -10,6 +10,8 @@ set -euo pipefail
 dir=$(mktemp -d)
 server=
 trap '[ -z "$server" ] || { kill -9 "$server"; wait "$server"; } 2>/dev/null || true; rm -rf "$dir"' EXIT
+# Chosen here, where .python-version applies: the driver has no wheel for Python 3.15.
+python=$(python3 -c 'import sys; print(sys.executable)')
 cd "$dir"
 cat >pom.xml <<'XML'
 <project><modelVersion>4.0.0</modelVersion><groupId>local</groupId><artifactId>finding</artifactId><version>1</version>
@@ -17,7 +19,7 @@ cat >pom.xml <<'XML'
 <version>5.0.9</version></dependency></dependencies></project>
 XML
 { mvn -q -B dependency:copy-dependencies -DoutputDirectory=jars &&
-  python3 -m pip install --quiet --disable-pip-version-check --no-deps --target lib cassandra-driver==3.30.1 \
+  "$python" -m pip install --quiet --disable-pip-version-check --no-deps --target lib cassandra-driver==3.30.1 \
     geomet==1.1.0 click==8.5.1 Deprecated==1.3.1 wrapt==2.5.2; } >install.log 2>&1 \
   || { cat install.log; echo "could not install the packages"; exit 2; }
 
@@ -42,7 +44,7 @@ until (: <"/dev/tcp/$ip/9042") 2>/dev/null; do
   sleep 1
 done
 
-PYTHONPATH=lib python3 - "$ip" <<'PY'
+PYTHONPATH=lib "$python" - "$ip" <<'PY'
 import sys
 
 from cassandra.cluster import Cluster

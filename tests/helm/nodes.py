@@ -81,7 +81,7 @@ def check_http_ports(pod, objects):
             try:
                 connection.request("GET", path, headers=headers)
                 return connection.getresponse().status
-            except (ConnectionError, HTTPException):
+            except ConnectionError, HTTPException:
                 return None
 
     token = "Bearer " + base64.b64decode(objects["Secret", "dunlin-logins"]["data"]["admin-token"]).decode().strip()

@@ -49,7 +49,7 @@ def wait_until(what, condition):
         try:
             if condition():
                 return
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             pass
         time.sleep(0.2)
     raise Failed(f"timed out waiting until {what}")

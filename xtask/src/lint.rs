@@ -20,7 +20,7 @@ pub(crate) fn python() -> Result<()> {
     // Checked code may use unchecked code, and libraries that are not installed.
     let imports = "--follow-imports silent --allow-untyped-calls --ignore-missing-imports";
     let options =
-        format!("--strict {imports} --python-version 3.10 --explicit-package-bases --cache-dir target/mypy");
+        format!("--strict {imports} --python-version 3.14 --explicit-package-bases --cache-dir target/mypy");
     check_files("mypy", &options, |file| has_extension(file, &["py"]) && !file.starts_with("tests"))
 }
 
