@@ -22,12 +22,10 @@ jobs:
       image: rust:bookworm
       options: --privileged --init --cgroupns=host
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
+      - uses: ./.github/actions/toolchains
       - uses: Swatinem/rust-cache@v2
       - run: bash .ci/run
 
@@ -35,7 +33,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: rustup update stable
       - uses: Swatinem/rust-cache@v2
       - run: cargo xtask check --only long-simulations

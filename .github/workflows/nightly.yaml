@@ -27,14 +27,12 @@ jobs:
       image: rust:bookworm
       options: --privileged --init --cgroupns=host
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # The steps upgrade and old-format build earlier commits.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
+      - uses: ./.github/actions/toolchains
       - name: Run
         shell: bash
         env:
@@ -43,7 +41,7 @@ jobs:
         run: |
           . .ci/install nightly
           cargo xtask nightly --only "$STEPS" --seeds "$SEEDS"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: always()
         with:
           name: reports-${{ strategy.job-index }}
@@ -56,10 +54,10 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: rustup update stable
       - run: cargo xtask fuzz --seconds 60
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with:
           name: fuzz-artifacts
@@ -70,7 +68,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: rustup update stable
       - name: Build the static binaries
         run: |
@@ -82,10 +80,10 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: rustup update stable
       # This version of kind runs Kubernetes 1.35.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           environment-name: kubernetes
           create-args: kubernetes-kind=0.31.0 kubernetes-helm=4.2.0 kubernetes-client=1.34.3 age
