@@ -220,8 +220,18 @@ impl Drop for CassandraCluster {
 }
 
 fn java(version: &str) -> Command {
-    let home = std::env::var_os(if version == VERSION { "JAVA_HOME" } else { "JAVA8_HOME" });
-    command(home.map_or_else(|| "java".into(), |home| Path::new(&home).join("bin/java")), "")
+    let named = |variable| std::env::var_os(variable).map(PathBuf::from);
+    let home = match version {
+        VERSION => named("JAVA17_HOME").or_else(debian_java_17),
+        _ => named("JAVA8_HOME"),
+    };
+    command(home.map_or_else(|| "java".into(), |home| home.join("bin/java")), "")
+}
+
+/// Returns the directory of Debian's Java 17, which need not be the `java` on the PATH.
+fn debian_java_17() -> Option<PathBuf> {
+    let mut homes = fs::read_dir("/usr/lib/jvm").ok()?.flatten();
+    homes.find(|home| home.file_name().to_string_lossy().starts_with("java-17-")).map(|home| home.path())
 }
 
 fn libraries(version: &str) -> PathBuf {
@@ -235,9 +245,7 @@ pub fn install() -> Result<()> {
 
 fn install_version(version: &str) -> Result<()> {
     let (number, message) = match version {
-        VERSION => {
-            ("\"17", "Java 17 (Debian package openjdk-17-jre-headless): put it on the PATH or in JAVA_HOME")
-        }
+        VERSION => ("\"17", "Java 17: install Debian's openjdk-17-jre-headless, or set JAVA17_HOME"),
         _ => ("\"1.8", "Java 8 (conda-forge package openjdk=8): put its directory in JAVA8_HOME"),
     };
     let found = java(version).arg("-version").output().map(|output| output.stderr).unwrap_or_default();
@@ -246,7 +254,7 @@ fn install_version(version: &str) -> Result<()> {
     if libraries.exists() {
         return Ok(());
     }
-    require(&[("mvn", "Debian package maven")])?;
+    require(&[("mvn", "Maven 3.10")])?;
     eprintln!("downloading Cassandra {version} into {}", libraries.display());
     let download = target_dir().join(format!("cassandra-{version}-partial"));
     fs::create_dir_all(&download)?;
