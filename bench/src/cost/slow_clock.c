@@ -16,8 +16,8 @@
 #include <sys/syscall.h>
 #include <time.h>
 
-#define SECOND 1000000000L
-#define GET_AUXV 0x41555856
+static constexpr long SECOND = 1'000'000'000;
+static constexpr unsigned GET_AUXV = 0x41555856;
 
 // The contents of the file that the variable SLOW_CLOCK_FILE names, in nanoseconds.
 static const volatile struct {
@@ -31,7 +31,7 @@ static long (*next_syscall)(long, ...);
 static int (*next_epoll_wait)(int, void *, int, int);
 
 // Makes prctl(PR_GET_AUXV) fail. Its result describes valgrind's own process, and would crash the node.
-static void hide_auxiliary_vector(void) {
+static void hide_auxiliary_vector() {
     struct sock_filter rules[] = {
         BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
         BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_prctl, 0, 3),
@@ -46,11 +46,11 @@ static void hide_auxiliary_vector(void) {
     }
 }
 
-__attribute__((constructor)) static void initialise(void) {
+[[gnu::constructor]] static void initialise() {
     next_syscall = dlsym(RTLD_NEXT, "syscall");
     next_epoll_wait = dlsym(RTLD_NEXT, "epoll_wait");
     int file = open(getenv("SLOW_CLOCK_FILE"), O_RDONLY | O_CLOEXEC);
-    settings = mmap(NULL, sizeof *settings, PROT_READ, MAP_SHARED, file, 0);
+    settings = mmap(nullptr, sizeof *settings, PROT_READ, MAP_SHARED, file, 0);
     if (settings == MAP_FAILED) {
         abort();
     }

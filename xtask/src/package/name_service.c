@@ -2,7 +2,7 @@
  * the host's glibc, and can crash the process, so this selects the built-in sources before main runs. */
 #include <nss.h>
 
-__attribute__((constructor)) static void use_built_in_sources(void) {
+[[gnu::constructor]] static void use_built_in_sources(void) {
     __nss_configure_lookup("hosts", "files dns");
     __nss_configure_lookup("passwd", "files");
     __nss_configure_lookup("group", "files");
