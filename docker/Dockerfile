@@ -1,7 +1,7 @@
 # syntax=docker/dockerfile:1
 # Multi-stage image: builds Dunlin from source, ships one static binary on an empty base.
 #   docker build -f docker/Dockerfile -t dunlin .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo xtask package static \
