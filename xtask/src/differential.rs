@@ -14,7 +14,7 @@ pub struct DifferentialArgs {
 
 /// Runs the fuzzer against the build with debug assertions.
 pub(crate) fn run(DifferentialArgs { arguments }: &DifferentialArgs) -> Result<()> {
-    require(&[("python3", "Debian package python3")])?;
+    require(&[("python3", "Python 3.14")])?;
     let mut fuzzer = command("python3", "-m tests.differential.run");
     if !arguments.is_empty() && !arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
         fuzzer.env("DUNLIN_BIN_DIR", build::with_assertions()?);

@@ -96,7 +96,7 @@ fn installed_python() -> Result<PathBuf> {
 
 fn require_namespaces() -> Result<()> {
     require(&[
-        ("python3", "Debian package python3"),
+        ("python3", "Python 3.14"),
         ("unshare", "Debian package util-linux"),
         ("ip", "Debian package iproute2"),
     ])
@@ -138,7 +138,7 @@ fn macos() -> Result<()> {
 fn clients() -> Result<()> {
     require(&[("go", "Go 1.27 or newer"), ("pkg-config", "Debian packages pkg-config and libssl-dev")])?;
     let has_venv = command("python3", "-c").arg("import ensurepip").succeeds();
-    ensure!(has_venv, "not installed: Python's venv module (Debian package python3-venv)");
+    ensure!(has_venv, "not installed: Python's venv module");
     println!("the drivers are downloaded into a temporary directory and into target/");
     script("python3", "-m tests.clients.run")?.env("DUNLIN_REQUIRE_TOOLS", "1").run()
 }
@@ -180,7 +180,7 @@ fn migration(args: &NightlyArgs) -> Result<()> {
 
 /// Compares three nodes whose replicas differ with a single node, on 200 seeds that no earlier run has used.
 fn differential() -> Result<()> {
-    require(&[("python3", "Debian package python3")])?;
+    require(&[("python3", "Python 3.14")])?;
     let first_seed = UNIX_EPOCH.elapsed()?.as_secs() * 1000;
     script("python3", &format!("-m tests.differential.run --outages --seed {first_seed}"))?.run()
 }
@@ -246,7 +246,7 @@ fn containers() -> Result<()> {
 }
 
 fn chaos_containers() -> Result<()> {
-    require(&[("python3", "Debian package python3")])?;
+    require(&[("python3", "Python 3.14")])?;
     script("bash", "docker/with-engine.sh python3 -m tests.chaos.run --docker --nodes 3 --clients 4")?.run()
 }
 
