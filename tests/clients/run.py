@@ -1,10 +1,11 @@
 """Tests unmodified Cassandra clients against a three-node cluster: `python3 -m tests.clients.run [CLIENT ...]`.
 
 Installs the versions named below into a temporary directory, starts a cluster on free loopback addresses, and prints
-each client's results. Needs the venv module (Debian package python3-venv), cargo for the Rust drivers, Java 17 with
-Maven, Node.js 20 with npm, and for gocql Go 1.25 and the package lists of Debian 12 or newer. For Temporal, Go fetches
-the toolchain that it needs. DUNLIN_BIN_DIR names a directory with `dunlin` and `nodetool`; without it they are built in
-target/debug. With --build the clients are only installed.
+each client's results. Needs Python 3.14 (cassandra-driver and lz4 have no wheels for 3.15), cargo for the Rust drivers,
+Java 25 with Maven 3.10, Node.js 26 with npm, and for gocql Go 1.27 and the package lists of Debian 12 or newer. Spark
+also needs Java 17: Debian's, or the one in JAVA17_HOME. For Temporal, Go fetches the toolchain that it needs.
+DUNLIN_BIN_DIR names a directory with `dunlin` and `nodetool`; without it they are built in target/debug. With --build
+the clients are only installed.
 
 Exit status 1 if a step failed. A client that cannot be installed is reported as skipped, or is a failure if
 DUNLIN_REQUIRE_TOOLS is set.
@@ -29,7 +30,7 @@ CLIENT_TIMEOUT, SYSTEM_TIMEOUT = 300, 1800
 
 CASSANDRA = [
     "cassandra-driver==3.30.1",
-    "Deprecated==1.3.1",
+    "Deprecated==3.0.1",
     "click==8.5.1",
     "geomet==1.1.0",
     "lz4==4.4.5",
@@ -37,9 +38,9 @@ CASSANDRA = [
 ]
 PACKAGES = {
     "cassandra-driver": CASSANDRA,
-    "scylla-driver": ["scylla-driver==3.29.12", "PyYAML==6.0.5", "click==8.5.1", "geomet==1.1.0", "lz4==4.4.5"],
+    "scylla-driver": ["scylla-driver==3.29.14", "PyYAML==6.0.5", "click==8.5.1", "geomet==1.1.0", "lz4==4.4.5"],
     "acsylla": ["acsylla==1.2.0"],
-    "cqlsh": ["cqlsh==6.2.2", "pure-sasl==0.6.2", "wcwidth==0.9.6", *CASSANDRA],
+    "cqlsh": ["cqlsh==6.2.2", "pure-sasl==0.6.2", "wcwidth==0.9.7", *CASSANDRA],
 }
 # The client whose last program, routing.py, also runs on a cluster with secret tokens.
 SIPHASH_CLIENT = "cassandra-driver"
@@ -61,6 +62,8 @@ GO_V2, GO_V2_MODULE = "gocql-v2", "github.com/apache/cassandra-gocql-driver/v2"
 JAVA, NODE = "java", "node"
 # Options that reduce the CPU time of a short-lived JVM.
 JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+# Without these, Java warns about the libraries of the driver.
+JAVA_ACCESS = ["--enable-native-access=ALL-UNNAMED", "--sun-misc-unsafe-memory-access=allow"]
 # Messages of pip, cargo, go, Maven, npm and apt-get that mean the registry is unreachable.
 UNREACHABLE = (
     "after connection broken by",
@@ -141,17 +144,23 @@ def build_go_v2(work):
     return sources / "steps"
 
 
-def build_java(work, client, *options):
+def java_17():
+    """Returns the `java` for Spark. Its connector has no release for Spark 4, and Spark 3 does not run on Java 25."""
+    home = os.environ.get("JAVA17_HOME") or next(pathlib.Path("/usr/lib/jvm").glob("java-17-*"), None)
+    if not home:
+        raise Missing("it needs Java 17: install Debian's openjdk-17-jre-headless, or set JAVA17_HOME")
+    return pathlib.Path(home, "bin/java")
+
+
+def build_java(work, client, release, java, *options):
     need("java", "javac", "mvn")
     sources = shutil.copytree(HERE / client, work / client)
     shutil.copy(HERE / JAVA / "Runner.java", sources)
     resolve = ["mvn", "--quiet", "--batch-mode", "dependency:copy-dependencies", "-DoutputDirectory=lib"]
     install(resolve, cwd=sources, env={"MAVEN_OPTS": " ".join(JVM), **os.environ})
-    install(
-        ["javac", *(f"-J{option}" for option in JVM), "-proc:none", "-cp", "lib/*", *sources.glob("*.java")],
-        cwd=sources,
-    )
-    return ["java", *JVM, *options, "-cp", f"{sources}:{sources}/lib/*", "Steps"]
+    javac = ["javac", *(f"-J{option}" for option in JVM), f"--release={release}", "-proc:none"]
+    install([*javac, "-cp", "lib/*", *sources.glob("*.java")], cwd=sources)
+    return [java, *JVM, *options, "-cp", f"{sources}:{sources}/lib/*", "Steps"]
 
 
 def build_node(work):
@@ -230,13 +239,10 @@ def prepare(client, work):
     if client == GO_V2:
         return [[build_go_v2(work), "--defaults"]] * 2, {}
     if client == JAVA:
-        return [build_java(work, JAVA)] * 2, {}
+        return [build_java(work, JAVA, 25, "java", *JAVA_ACCESS)] * 2, {}
     if client == SPARK:
-        return [
-            build_java(
-                work, SPARK, "-Xmx1g", *(f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in SPARK_OPENS)
-            )
-        ], {}
+        opens = (f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in SPARK_OPENS)
+        return [build_java(work, SPARK, 17, java_17(), "-Xmx1g", *opens)], {}
     if client == TEMPORAL:
         return [[sys.executable, "-m", "tests.clients.temporal", *build_temporal(work)]], {}
     if client == NODE:

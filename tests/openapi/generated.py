@@ -1,7 +1,7 @@
 """Generates a Python and a TypeScript client from the OpenAPI description of a real node, and calls every operation
 with both: `python3 -m tests.openapi.generated`.
 
-Installs the generators into a temporary directory. Needs the venv module, and Node.js 20 with npm. DUNLIN_BIN_DIR names
+Installs the generators into a temporary directory. Needs the venv module, and Node.js 26 with npm. DUNLIN_BIN_DIR names
 a directory with `dunlin`; without it, that is built in target/debug.
 """
 
@@ -16,7 +16,7 @@ from pathlib import Path
 from tests.clients.run import install
 from tests.support.cluster import ROOT, SMALL_STORE, TIMEOUT, Cluster, binaries, free_network, run
 
-# The versions for TypeScript are in typescript/package-lock.json.
+# The versions for TypeScript are in typescript/package-lock.json. openapi-typescript accepts only TypeScript 5.
 PYTHON_PACKAGES = """
     openapi-python-client==0.29.1 annotated-doc==0.0.7 annotated-types==0.9.0 anyio==4.17.0 attrs==26.2.0
     certifi==2026.10.19.post1 h11==0.16.0 httpcore==1.0.9 httpx==0.28.1 idna==3.22 Jinja2==3.1.6 markdown-it-py==4.4.0

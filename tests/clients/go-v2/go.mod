@@ -1,10 +1,10 @@
 module steps
 
-go 1.25
+go 1.27
 
 require (
-	github.com/apache/cassandra-gocql-driver/v2 v2.1.2
+	github.com/apache/cassandra-gocql-driver/v2 v2.2.0
 	gopkg.in/inf.v0 v0.9.1
 )
 
-require github.com/pierrec/lz4/v4 v4.1.8 // indirect
+require github.com/pierrec/lz4/v4 v4.2.1 // indirect

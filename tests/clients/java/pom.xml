@@ -10,15 +10,21 @@
       <artifactId>java-driver-core</artifactId>
       <version>4.19.4</version>
     </dependency>
+    <!-- The driver would bring version 1, which does not find the binding below. -->
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-api</artifactId>
+      <version>2.0.20</version>
+    </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-jdk14</artifactId>
-      <version>1.7.36</version>
+      <version>2.0.20</version>
     </dependency>
     <dependency>
       <groupId>org.xerial.snappy</groupId>
       <artifactId>snappy-java</artifactId>
-      <version>1.1.10.4</version>
+      <version>1.1.10.13</version>
     </dependency>
   </dependencies>
 </project>
