@@ -25,9 +25,9 @@ pub struct Binaries {
 pub fn binaries() -> &'static Binaries {
     static BUILT: OnceLock<Binaries> = OnceLock::new();
     BUILT.get_or_init(|| {
-        // .../target/<profile>/deps/<test>-<hash>
+        // .../target/<profile>/build/<package>/<hash>/out/<test>-<hash>
         let test = std::env::current_exe().expect("the test executable's path is known");
-        let profile_dir = test.ancestors().nth(2).expect("tests run from target/<profile>/deps").to_owned();
+        let profile_dir = test.ancestors().nth(5).expect("tests run from target/<profile>/build").to_owned();
         if std::env::var_os("DUNLIN_SKIP_BUILD").is_none() {
             build(&profile_dir);
         }

@@ -5,29 +5,25 @@
 //! object is `{}`, and that of a *leaf*, which is anything else, is its JSON text.
 
 mod read;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod write;
 
 pub use read::alternatives;
 pub(crate) use read::{latest_time, to_json};
+pub use stored::as_stored;
 pub(crate) use write::{DocumentEdit, edit};
 
 use crate::error::{PlanResult, invalid};
-use crate::meter::Meter;
-use bytes::Bytes;
 use dunlin_cql::limits::DOCUMENT_DEPTH_MAX;
 use dunlin_cql::syntax::lexer::shorten;
 use dunlin_cql::system::DOCUMENT_COLUMN;
-use dunlin_cql::value::join_elements;
-use dunlin_cql::value::ordered::decode_next;
 use dunlin_types::TableDef;
-use dunlin_types::mutation::ElementOperation;
 use dunlin_types::record::DOCUMENT_OBJECT as OBJECT;
-use dunlin_types::schema::{ColumnDef, ColumnType};
+use dunlin_types::schema::ColumnDef;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use std::collections::BTreeMap;
 
 const ROOT: &str = "/";
 
@@ -39,21 +35,6 @@ pub(crate) fn named_members<'t>(table: &'t TableDef, name: &str) -> Option<&'t C
 /// Returns a name as a part of a JSON pointer.
 pub fn escape_name(name: &str) -> String {
     name.replace('~', "~0").replace('/', "~1")
-}
-
-/// Returns the JSON that a read gives after this has been written as a whole document; `None` if it is not one.
-pub fn as_stored(json: &[u8]) -> Option<Bytes> {
-    let operations =
-        edit(DocumentEdit::Replace, Some(b""), Some(json), usize::MAX, &Meter::unlimited()).ok()?;
-    let mut members = BTreeMap::new();
-    for operation in operations {
-        if let ElementOperation::Set { path, data: Some(value) } = operation {
-            members.insert(decode_next(&ColumnType::Text, &path, &mut 0, 0), Some(value));
-        }
-    }
-    let ty = ColumnType::map(ColumnType::Text, ColumnType::Text);
-    let map = join_elements(&ty, &Vec::from_iter(members.into_iter().flat_map(<[_; 2]>::from)));
-    to_json(&ty, Some(&map), Some(b"")).ok()?
 }
 
 /// Returns the path of a JSON pointer. Fails if that is null, malformed or too deep.

@@ -183,11 +183,9 @@ fn tables_with_a_lost_schema_are_kept_and_reported() {
 
         // Without a schema backup, creating the table again recovers its data.
         let node = start_alone(&hub, &without).await;
-        for statement in [
-            "CREATE KEYSPACE dunlin WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}",
-            "CREATE TABLE dunlin.kv (key text PRIMARY KEY, value text)",
-            "CREATE TABLE dunlin.blobs (key text PRIMARY KEY, value blob)",
-        ] {
+        let keyspace =
+            "CREATE KEYSPACE dunlin WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}";
+        for statement in [keyspace].into_iter().chain(dunlin_cql::system::CREATE_DEFAULT_TABLES) {
             ok(&node, statement).await;
         }
         assert!(ok(&node, "SELECT value FROM dunlin.kv WHERE key = 'k'").await.contains("kept"));
@@ -217,8 +215,9 @@ fn restored_node_reuses_no_dots_and_serves_no_reads_until_resynced() {
         let table = cluster.table();
         let third = cluster.start_third();
         assert_ne!(third.identity.actor(), before);
-        let blobs = third.view().schema.table("dunlin", "blobs").expect("a default table").id;
-        assert_eq!(third.ranges.untrusted(), [table, blobs].map(|id| (id, TokenRange::ALL.into())).into());
+        let ids = ["kv", "blobs", "docs", "counts"]
+            .map(|name| third.view().schema.table("dunlin", name).expect(name).id);
+        assert_eq!(third.ranges.untrusted(), ids.map(|id| (id, TokenRange::ALL.into())).into());
         assert!(third.store.check_readable(table, TokenRange::ALL).is_err());
         let gone = || cluster.disks[2].list("").expect("the directory").iter().all(|e| e.name != RESTORED);
         until("the startup sync", || cluster.nodes[2].readiness.not_ready_reason().is_none()).await;

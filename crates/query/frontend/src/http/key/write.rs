@@ -48,7 +48,7 @@ pub(in crate::http) async fn write(
         Method::PATCH if request.parameter("ttl").is_none() || !request.body.is_empty() => {
             return Err(HttpProblem::invalid(
                 "this table has no counters or documents, so PATCH renews the TTL: it needs ?ttl=SECONDS, and takes no body; \
-                 to change some columns, send an UPDATE to /v1/statement",
+                 to change some columns, send a statement to /v1/statement",
             ));
         }
         _ => Vec::new(),
