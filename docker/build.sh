@@ -22,8 +22,12 @@ if [ -f "$bin/THIRD-PARTY-LICENSES.txt" ]; then
 else
   echo "$bin has no THIRD-PARTY-LICENSES.txt, so this image must not be distributed" >&2
 fi
-# A dynamically linked build, such as the tests', needs its libraries.
-for library in $(ldd "$bin/dunlin" 2> /dev/null | grep -o '/[^ ]*'); do install -D "$library" "$context/rootfs$library"; done
+# A dynamically linked build, such as the tests', needs its libraries. Without this machine's cache, the loader finds them
+# only in a default directory.
+for library in $(ldd "$bin/dunlin" 2> /dev/null | grep -o '/[^ ]*'); do
+  if [[ $library = */ld-* ]]; then directory=${library%/*}; else directory=/usr/lib; fi
+  install -D -t "$context/rootfs$directory" "$library"
+done
 engine=podman
 if docker info > /dev/null 2>&1; then engine=docker; fi
 command -v "$engine" > /dev/null || { echo "building the image needs a running Docker engine, or Podman" >&2; exit 1; }

@@ -28,7 +28,8 @@ pub(super) fn write(directory: &Path) -> Result<()> {
         let manifest = Path::new(package["manifest_path"].as_str().context("cargo names no manifest")?);
         let mut found = licence_files(manifest.parent().context("a manifest has no directory")?)?;
         if found.is_empty() {
-            found.push(standard_text(&name, licence, &package["authors"])?);
+            let source = fs::read_to_string(manifest.with_file_name("src/lib.rs")).unwrap_or_default();
+            found.push(standard_text(&name, licence, &package["authors"], &source)?);
         }
         texts.extend(found.into_iter().map(|text| (name.clone(), text)));
     }
@@ -72,14 +73,19 @@ fn licence_files(directory: &Path) -> Result<Vec<String>> {
     Ok(texts)
 }
 
-/// Returns the text of a licence that a crate offers, for one that was published without its licence file.
-fn standard_text(name: &str, licence: &str, authors: &Value) -> Result<String> {
+/// Returns the text of a licence that a crate offers, for one that was published without its licence file. The
+/// copyright is that in its `source`, or else of its authors.
+fn standard_text(name: &str, licence: &str, authors: &Value, source: &str) -> Result<String> {
     let choices: Vec<&str> = licence.split('/').flat_map(|part| part.split(" OR ")).collect();
     let authors: Vec<&str> = authors.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let stated = source.lines().find(|line| line.starts_with("Copyright")).map(str::to_owned);
+    let copyright = stated.or((!authors.is_empty()).then(|| format!("Copyright (c) {}", authors.join(", "))));
     if choices.contains(&"Apache-2.0") {
         Ok(fs::read_to_string(root().join("LICENSE"))?)
-    } else if choices.contains(&"MIT") && !authors.is_empty() {
-        Ok(format!("Copyright (c) {}\n\n{}", authors.join(", "), include_str!("../../licences/MIT.txt")))
+    } else if choices.contains(&"MIT")
+        && let Some(copyright) = copyright
+    {
+        Ok(format!("{copyright}\n\n{}", include_str!("../../licences/MIT.txt")))
     } else {
         bail!("{name} has no licence file: add its text of {licence} to xtask/licences, or replace the crate")
     }
@@ -122,9 +128,11 @@ mod tests {
 
     #[test]
     fn crate_without_a_licence_file_gets_a_standard_text_or_is_an_error() {
-        let text = |licence| standard_text("x v1.0.0", licence, &json!(["Ann"]));
+        let text = |licence| standard_text("x v1.0.0", licence, &json!(["Ann"]), "");
         assert!(text("MIT/Apache-2.0").unwrap().contains("Apache License"));
         assert!(text("Zlib OR MIT").unwrap().starts_with("Copyright (c) Ann\n\nPermission"));
         assert!(text("Apache-2.0 AND ISC").is_err());
+        let of_source = standard_text("x v1.0.0", "MIT", &json!([]), "/*\nCopyright 2026 Bo\n*/");
+        assert!(of_source.unwrap().starts_with("Copyright 2026 Bo\n\nPermission"));
     }
 }

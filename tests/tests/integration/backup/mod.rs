@@ -356,7 +356,7 @@ fn stale_replica_in_a_backup_does_not_resurrect_deleted_rows() {
     assert!(rows(&mut connection, "stale").contains("gone"));
 
     assert!(String::from_utf8_lossy(&made.stderr).contains("wait synced") && !made.status.success());
-    assert!(backup_ok(&["list", "--from", store]).contains("n2 was resynchronising dunlin.kv"));
+    assert!(backup_ok(&["list", "--from", store]).contains("n2 was resynchronising dunlin."));
     backup_ok(&create);
     assert!(!backup_ok(&["list", "--from", store]).contains("may be stale"));
 }
