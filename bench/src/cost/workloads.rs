@@ -102,6 +102,7 @@ fn in_bursts(name: &str) -> Option<CostWorkload> {
             ..write("SELECT c, v FROM b.p WHERE k = ? LIMIT 100", &[Partition], 48)
         },
         "count" => write("UPDATE b.n SET n = n + 1 WHERE k = ?", &[Key], 128),
+        "increment" => write("UPDATE dunlin.counts SET value = value + 1 WHERE key = ?", &[Key], 320),
         "insert-if" => CostWorkload {
             expected: Expected::Applied,
             ..write("INSERT INTO b.i (k, v) VALUES (?, ?) IF NOT EXISTS", &[NewKey, Value], 128)

@@ -110,16 +110,6 @@ impl RowWrite {
         self.value.is_none() || entries_of(self.value.as_deref()).any(|(_, is_block)| !is_block)
     }
 
-    /// Returns whether a write to a table of counters increments one.
-    #[inline]
-    pub fn increments_counter(&self) -> bool {
-        let data = self.value.as_deref();
-        let row = RawRow::open(RawValue { origin: Origin::Client, written: Micros(0), expires: None, data });
-        row.is_ok_and(|mut row| {
-            std::iter::from_fn(|| row.next_cell().ok()?).any(|cell| cell.value.data.is_some())
-        })
-    }
-
     /// Returns the key suffix of the row, which must be of a table with clustering columns.
     #[inline]
     pub fn suffix(&self) -> Bytes {

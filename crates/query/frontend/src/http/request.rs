@@ -13,6 +13,7 @@ use dunlin_query::statement::hashed_id;
 use dunlin_types::TableDef;
 use dunlin_types::display::listed;
 use dunlin_types::schema::ColumnDef;
+use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Uri};
 use percent_encoding::percent_decode_str;
@@ -131,7 +132,7 @@ impl RequestOptions {
 
     /// Fails if a write of several keys, or a statement, has a context or a condition.
     pub fn check_unconditional(&self) -> Result<(), HttpProblem> {
-        match WRITE_HEADERS.iter().find(|name| self.headers.contains_key(**name)) {
+        match WRITE_HEADERS.iter().find(|name| self.has(name)) {
             Some(name) => Err(HttpProblem::invalid(format!("{name} applies only to a request for one key"))),
             None => Ok(()),
         }
@@ -172,9 +173,22 @@ impl RequestOptions {
         })
     }
 
+    /// Returns the lines of a header. A request has few, so comparing their names costs less than parsing and hashing `name`.
+    fn lines(&self, name: &str) -> impl Iterator<Item = &HeaderValue> {
+        self.headers
+            .iter()
+            .filter(move |(known, _)| known.as_str().eq_ignore_ascii_case(name))
+            .map(|(_, line)| line)
+    }
+
+    /// Returns whether the request has a header.
+    pub fn has(&self, name: &str) -> bool {
+        self.lines(name).next().is_some()
+    }
+
     /// Returns a header. Fails if it is repeated or is not ASCII.
     pub fn header(&self, name: &str) -> Result<Option<&str>, HttpProblem> {
-        let mut values = self.headers.get_all(name).iter();
+        let mut values = self.lines(name);
         match (values.next().map(|value| value.to_str()).transpose(), values.next()) {
             (Ok(text), None) => Ok(text),
             _ => Err(HttpProblem::invalid(format!("header {name} must be given once, and in ASCII"))),
@@ -183,14 +197,14 @@ impl RequestOptions {
 
     /// Returns the items of a comma-separated header, from all its lines. A line that is not ASCII is the item `?`.
     pub fn list(&self, name: &str) -> impl Iterator<Item = &str> {
-        let lines = self.headers.get_all(name).into_iter().map(|line| line.to_str().unwrap_or("?"));
+        let lines = self.lines(name).map(|line| line.to_str().unwrap_or("?"));
         lines.flat_map(|line| line.split(',')).map(str::trim)
     }
 
     /// Returns the entity tags in `If-Match` or `If-None-Match`, if the request has that header. Fails if `*` is not
     /// alone, or `If-Match` has more than [`TAGS_MAX`].
     pub fn tags(&self, name: &str) -> Result<Option<EntityTags>, HttpProblem> {
-        if !self.headers.contains_key(name) {
+        if !self.has(name) {
             return Ok(None);
         }
         let tags: Vec<&str> = self.list(name).filter(|tag| !tag.is_empty()).collect();

@@ -45,7 +45,7 @@ pub(super) fn check(request: &TableRequest) -> Result<(), HttpProblem> {
     for (name, harmless, advice) in OF_WRITE {
         allow_only(name, harmless, advice)?;
     }
-    if !request.headers.contains_key("If-Match") {
+    if !request.has("If-Match") {
         allow_only("If-Unmodified-Since", &[], "a key has no date, so send its ETag in If-Match")?;
     }
 

@@ -26,7 +26,9 @@ impl Versioner<'_> {
         author: Author<'_>,
         written: Hlc,
     ) -> Result<(Record, Dot), Box<ClusterError>> {
-        let has_increments = write.rows.iter().any(RowWrite::increments_counter);
+        let changes = write.rows.iter().map(CounterChanges::of).collect::<Result<PerRow<_>, _>>();
+        let changes = changes.map_err(|error| corrupt(write, &error))?;
+        let has_increments = changes.iter().any(CounterChanges::increments);
         // Invariant V18: a total that lacks an earlier increment of its run would replace it on the other replicas.
         if has_increments && !matches!(author, Author::Replica { range, .. } if range.is_complete()) {
             let message = "an increment needs a replica that has all its own earlier writes, and those that respond \
@@ -37,12 +39,12 @@ impl Versioner<'_> {
 
         let mut sets: PerRow<SiblingSet> = priors.into_iter().map(|prior| prior.set.into_owned()).collect();
         let dot = if has_increments {
-            if write.rows.iter().any(RowWrite::deletes_counter) {
-                self.delete_in_rows(write, &mut sets, written)?;
+            if changes.iter().any(CounterChanges::deletes) {
+                self.delete_in_rows(write, &changes, &mut sets, written)?;
             }
-            self.increment_in_rows(write, &mut sets, written)?
+            self.increment_in_rows(write, &changes, &mut sets, written)?
         } else {
-            self.delete_in_rows(write, &mut sets, written)?
+            self.delete_in_rows(write, &changes, &mut sets, written)?
         };
         for set in &mut sets {
             self.close_incarnations(set, author);
@@ -53,6 +55,7 @@ impl Versioner<'_> {
     fn delete_in_rows(
         &self,
         write: &SiblingWrite,
+        changes: &[CounterChanges],
         sets: &mut [SiblingSet],
         written: Hlc,
     ) -> Result<Dot, Box<ClusterError>> {
@@ -61,10 +64,10 @@ impl Versioner<'_> {
         let keys = write.rows.iter().map(|row| &row.key);
         let (dot, intervals) = self.detached_dots.next(self.actor.non_replica_actor(), keys);
 
-        for ((row, set), interval) in write.rows.iter().zip(sets).zip(intervals) {
-            if row.deletes_counter() {
-                let changes = changes_of(row).map_err(|error| corrupt(write, &error))?;
-                let is_deleted = |column| row.value.is_none() || changes.find(column, &[]).is_some();
+        for ((changes, set), interval) in changes.iter().zip(sets).zip(intervals) {
+            if changes.deletes() {
+                let is_deleted =
+                    |column| changes.0.as_ref().is_none_or(|row| row.find(column, &[]).is_some());
                 set.delete_counters(self.table, (dot, written), is_deleted)
                     .map_err(|error| corrupt(write, &error))?;
             }
@@ -76,16 +79,16 @@ impl Versioner<'_> {
     fn increment_in_rows(
         &self,
         write: &SiblingWrite,
+        changes: &[CounterChanges],
         sets: &mut [SiblingSet],
         written: Hlc,
     ) -> Result<Dot, Box<ClusterError>> {
         // Invariant V1: the counter is taken under the token's mutex.
         let dot = Dot { actor: self.actor, counter: self.dots.fetch_add(1, Ordering::Relaxed) + 1 };
 
-        for (row, set) in write.rows.iter().zip(sets) {
-            if row.increments_counter() {
-                let changes = changes_of(row).map_err(|error| corrupt(write, &error))?;
-                set.increment(self.table, (dot, written), &changes).map_err(|error| match error {
+        for (changes, set) in changes.iter().zip(sets) {
+            if let Some(row) = changes.0.as_ref().filter(|_| changes.increments()) {
+                set.increment(self.table, (dot, written), row).map_err(|error| match error {
                     IncrementError::Overflow(column) => {
                         counter_overflow(self.table, column, write.consistency)
                     }
@@ -98,11 +101,22 @@ impl Versioner<'_> {
     }
 }
 
-fn changes_of(row: &RowWrite) -> Result<Row, DecodeError> {
-    Row::decode(
-        Origin::Client,
-        &RecordValue { written: Hlc::default(), expires: None, data: row.value.clone() },
-    )
+/// The increments and deletions of one row; `None` deletes all its counters.
+struct CounterChanges(Option<Row>);
+
+impl CounterChanges {
+    fn of(write: &RowWrite) -> Result<CounterChanges, DecodeError> {
+        let value = RecordValue { written: Hlc::default(), expires: None, data: write.value.clone() };
+        value.data.is_some().then(|| Row::decode(Origin::Client, &value)).transpose().map(CounterChanges)
+    }
+
+    fn increments(&self) -> bool {
+        self.0.iter().flat_map(Row::cells).any(|cell| cell.value.data.is_some())
+    }
+
+    fn deletes(&self) -> bool {
+        self.0.as_ref().is_none_or(|row| row.cells().iter().any(|cell| cell.path.is_empty()))
+    }
 }
 
 fn corrupt(write: &SiblingWrite, error: &DecodeError) -> Box<ClusterError> {

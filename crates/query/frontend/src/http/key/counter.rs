@@ -16,14 +16,13 @@ use std::num::{IntErrorKind, ParseIntError};
 
 /// Rejects what a write to a table of counters cannot do. The planner would too, but in the terms of statements.
 pub(super) fn check_write(method: &Method, request: &TableRequest) -> Result<(), HttpProblem> {
-    let has = |name: &str| request.headers.contains_key(name);
     let message = if method == Method::PUT {
         "a counter cannot be set: add to it with PATCH and a number as the body, or reset it with DELETE"
     } else if request.parameter("ttl").is_some() {
         "counters do not expire: omit ?ttl=, and remove them with DELETE"
-    } else if has("If-Match") || has("If-None-Match") {
+    } else if request.has("If-Match") || request.has("If-None-Match") {
         "a counter takes no condition: omit If-Match and If-None-Match, or keep the number in a bigint column"
-    } else if has("Dunlin-Context") {
+    } else if request.has("Dunlin-Context") {
         "a counter has no siblings: omit Dunlin-Context"
     } else {
         return Ok(());
