@@ -193,7 +193,7 @@ fn insert(
     }
     if assignments.is_empty() && !table.has_row_markers() {
         return Err(invalid(
-            "INSERT must include a value column: with COMPACT STORAGE, a key alone is no row",
+            "INSERT must include a value column: with COMPACT STORAGE or documents, a key alone is no row",
         ));
     }
 

@@ -315,9 +315,14 @@ impl TableDef {
         !self.clustering().is_empty()
     }
 
-    /// Returns whether `INSERT` writes a row marker. A compact table has them only in place of a value column.
+    /// Returns whether `INSERT` writes a row marker. A compact table has them only in place of a value column, and a
+    /// document exists only while it has a member.
     pub fn has_row_markers(&self) -> bool {
-        !self.is_compact || self.is_clustered() && self.regulars().is_empty()
+        if self.is_compact {
+            self.is_clustered() && self.regulars().is_empty()
+        } else {
+            self.members_column().is_none()
+        }
     }
 
     /// Returns the least number of clustering values of a row. In a compact table, a row may lack all but the first,

@@ -93,6 +93,28 @@ fn only_different_values_of_one_member_are_a_conflict() {
 }
 
 #[test]
+fn an_insert_whose_members_were_all_replaced_is_no_document() {
+    run(async {
+        let mut shell = Shell::open(&TestNode::start().await).await;
+        for (last, expected) in [
+            (
+                r#"INSERT INTO docs (key, document) VALUES ('k', '{"b": 1}') USING SEEN"#,
+                r#"{"b":1} or {"c":1}"#,
+            ),
+            ("DELETE FROM docs USING SEEN @", r#"{"c":1}"#),
+        ] {
+            shell.write("INSERT INTO docs (key, document) VALUES ('k', '{}')").await;
+            shell.write(r#"UPDATE docs USING CONTEXT '' SET document = '{"c": 1}' @"#).await;
+            // The patch replaces both roots. Beside siblings, its context covers only itself.
+            let reply = shell.0.execute(r#"UPDATE docs SET document += '{"a": 1}' WHERE key = 'k'"#).await;
+            let text = String::from_utf8(reply.to_bytes()).unwrap();
+            let seen = format!("CONTEXT '{}'", text.split_once("context=").unwrap().1.trim_end());
+            assert_eq!(shell.write(&last.replace("SEEN", &seen)).await, expected, "{last}");
+        }
+    });
+}
+
+#[test]
 fn a_member_outlives_the_object_around_it() {
     run(async {
         let node = TestNode::start().await;
@@ -131,6 +153,7 @@ fn invalid_changes_say_what_to_do() {
         for (statement, expected) in [
             ("UPDATE docs SET document += '[1]' @", "must be a JSON object"),
             ("DELETE document FROM docs @", "delete its key"),
+            ("INSERT INTO docs (key) VALUES ('k')", "must include a value column"),
             ("UPDATE docs SET document += '{\"a\": 1} x' @", "trailing characters at line 1 column 10"),
             (r#"UPDATE docs SET document += '{"a": 1, "\u0061": 2}' @"#, "twice"),
             ("UPDATE docs SET document['a'] = '1' @", "not a JSON pointer"),
