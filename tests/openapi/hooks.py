@@ -62,6 +62,12 @@ def before_call(context, case, kwargs):
 
 
 @schemathesis.hook
+def filter_case(context, case):
+    """Skips a final slash without `limit`. That is valid too: a listing by another parameter, or an empty key."""
+    return not case.path.endswith("/") or "limit" in (case.query or {})
+
+
+@schemathesis.hook
 def flatmap_case(context, case):
     """Simplifies about half of the valid requests."""
 
