@@ -55,7 +55,7 @@ pub const COLLECTION_ELEMENTS_MAX: usize = 1 << 20;
 pub const LIST_ELEMENTS_SEARCHED_MAX: usize = 1 << 21;
 /// Stored size of a row in bytes beyond which a client cannot add elements to its collections.
 pub const ROW_BYTES_MAX: usize = 16 << 20;
-/// Stored size of a row in bytes beyond which a client cannot write any element. RemovedPaths leave tombstones, and
+/// Stored size of a row in bytes beyond which a client cannot write any element. Removals leave tombstones, and
 /// overwrites with equal timestamps add up, so these can grow a row too.
 pub const ROW_BYTES_HARD_MAX: usize = ROW_BYTES_MAX + VALUE_BYTES_MAX;
 
