@@ -228,6 +228,10 @@ const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 /// previously written space.
 const GROWTH_BYTES_MAX: u64 = 1 << 20;
 
+/// Size of a frame, in bytes, from which no space is written in advance for it. That saves its fsync an update of the file
+/// system's journal, which then costs less than writing the space twice.
+pub(super) const LONG_FRAME_BYTES: u64 = 256 << 10;
+
 /// Commit log settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogOptions {

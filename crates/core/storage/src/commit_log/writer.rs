@@ -118,6 +118,7 @@ impl CommitLog {
         // frames.
         let grown = (offset + bytes).next_multiple_of(self.options.growth_bytes());
         let grows = durability == Durability::Synced
+            && bytes < segment::LONG_FRAME_BYTES
             && offset + bytes > writer.file.length
             && grown <= self.options.file_bytes();
         let written = if grows { grown - offset } else { bytes };
