@@ -4,8 +4,12 @@
 //! cluster's secret, and no client sees a digest, so clients cannot search for records with equal ones. Repair, on which
 //! purging depends, compares [BLAKE3 hashes](RecordBytes::digest) instead.
 
+use dunlin_types::record::raw::without_long_siblings;
 use dunlin_types::{PartitionerKey, RecordBytes};
-use xxhash_rust::xxh3::xxh3_128_with_seed;
+use xxhash_rust::xxh3::Xxh3;
+
+/// Size in bytes from which a sibling counts with its dot, times and size alone, so that a read hashes no large value.
+const LONG_SIBLING_BYTES: usize = 4 << 10;
 
 /// Computes the digests of reads, with the same results on all nodes of a cluster.
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +23,9 @@ impl ReadHasher {
 
     /// Returns the digest of a record.
     pub fn digest(&self, record: &RecordBytes) -> [u8; 16] {
-        xxh3_128_with_seed(record.as_slice(), self.0.token("digests of reads").0).to_le_bytes()
+        let mut hasher = Xxh3::with_seed(self.0.token("digests of reads").0);
+        without_long_siblings(record.as_slice(), LONG_SIBLING_BYTES, |part| hasher.update(part));
+        hasher.digest128().to_le_bytes()
     }
 }
 
@@ -45,5 +51,27 @@ mod tests {
         digests.extend([digest(1, vec![0; 2000]), digest(1, vec![0; 2001]), digest(2, vec![0; 2000])]);
         assert_eq!(digests.len(), 2003);
         assert!(digests.contains(&digest(2, vec![0; 2000])));
+    }
+
+    #[test]
+    fn long_sibling_counts_with_its_dot_and_size() {
+        use dunlin_types::record::SiblingSet;
+        use dunlin_types::{Actor, Context, Dot, Generation, HostId, Micros, Record, RecordValue};
+        let digest = |siblings: &[(u64, Vec<u8>)]| {
+            let mut set = SiblingSet::default();
+            for (counter, row) in siblings {
+                let actor = Actor { host: HostId([1; 16]), generation: Generation(1) };
+                let value = RecordValue { written: Micros(1), expires: None, data: Some(row.clone().into()) };
+                set.merge(&SiblingSet::detached(&Context::new(), Dot { actor, counter: *counter }, value));
+            }
+            ReadHasher::default().digest(&RecordBytes::from_record(&Record::Siblings(set)))
+        };
+        let long = |byte| vec![byte; LONG_SIBLING_BYTES];
+        let both = digest(&[(1, long(1)), (3, vec![1; 10])]);
+        assert_eq!(both, digest(&[(1, long(2)), (3, vec![1; 10])]));
+
+        assert_ne!(both, digest(&[(1, long(1)), (3, vec![2; 10])]));
+        assert_ne!(both, digest(&[(1, vec![1; LONG_SIBLING_BYTES + 1]), (3, vec![1; 10])]));
+        assert_ne!(digest(&[(1, long(1))]), digest(&[(2, long(1))]));
     }
 }

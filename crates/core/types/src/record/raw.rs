@@ -98,6 +98,28 @@ pub fn for_each_value<'a>(bytes: &'a [u8], mut visitor: impl FnMut(RawValue<'a>)
     read_layers(reader.rest(), |row, _| visitor(row)).map(drop)
 }
 
+/// Calls `visitor` with consecutive parts of a record, which together have all of it except the rows of those siblings
+/// that have at least `long_bytes`. What remains tells all records apart that a merge can: a dot names one write, and
+/// its copies differ in size or expiry. A malformed record is passed on from where it is malformed.
+pub fn without_long_siblings(bytes: &[u8], long_bytes: usize, mut visitor: impl FnMut(&[u8])) {
+    let mut start = 0;
+    if let [Record::SIBLINGS, rest @ ..] = bytes
+        && rest.len() >= long_bytes
+    {
+        let mut reader = ByteReader::from_slice(rest);
+        let count = skip_context(&mut reader).unwrap_or(0);
+        for _ in 0..count {
+            let Ok(value) = read_sibling(&mut reader) else { break };
+            if let Some(row) = value.data.filter(|row| row.len() >= long_bytes) {
+                let end = bytes.len() - reader.remaining();
+                visitor(&bytes[start..end - row.len()]);
+                start = end;
+            }
+        }
+    }
+    visitor(&bytes[start..]);
+}
+
 /// Returns whether a record is of a `siblings` table and [has a cell map](super::SiblingSet::has_cell_map).
 pub fn has_cell_map(bytes: &[u8]) -> bool {
     let [Record::SIBLINGS, rest @ ..] = bytes else { return false };
