@@ -166,6 +166,12 @@ impl Versioner<'_> {
                 Author::Paxos { .. } | Author::Load { .. } => false,
             };
         if is_detached {
+            // The actor's dots since its last write of the row went to other keys. Covering them closes the gap that would
+            // otherwise leave an interval in the record with every write.
+            if self.has_earlier_writes(version) {
+                let first = self.latest_own_dot(std::slice::from_ref(&prior)).counter.saturating_add(1);
+                supersedes.to_mut().add_interval(DotInterval { first: first.min(dot.counter), ..dot.into() });
+            }
             return Ok(SiblingSet::detached(&supersedes, dot, value));
         }
 
