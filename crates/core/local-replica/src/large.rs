@@ -5,6 +5,7 @@
 //! large writes, and large records seen by reads, scans and repair; the node's sibling monitor then
 //! looks up these keys and reports them.
 
+use bytes::Bytes;
 use dunlin_peers::node::large_siblings::SiblingSetSize;
 use dunlin_types::limits::{REPLICATION_FACTORS_SUM_MAX, SIBLINGS_BYTES_MAX};
 use dunlin_types::record::RawBundle;
@@ -43,9 +44,7 @@ impl LargeRecords {
     pub(super) fn note_read(&self, at: KeyRef<'_>, record: &RecordBytes) {
         for_each_large(at, record, |at, record| {
             // Expired siblings count here. The key is measured again before it is reported.
-            if Record::decode_slice(record)
-                .is_ok_and(|record| SiblingSetSize::of(&record, Micros(0)).is_large())
-            {
+            if Record::decode(&record).is_ok_and(|record| SiblingSetSize::of(&record, Micros(0)).is_large()) {
                 self.add(at, usize::MAX);
             }
         });
@@ -80,12 +79,12 @@ impl LargeRecords {
 
 /// Calls `visitor` with the record, or with each member of a bundle, if it is a large record of siblings.
 #[inline]
-fn for_each_large(at: KeyRef<'_>, record: &RecordBytes, visitor: impl Fn(KeyRef<'_>, &[u8])) {
+fn for_each_large(at: KeyRef<'_>, record: &RecordBytes, visitor: impl Fn(KeyRef<'_>, Bytes)) {
     if record.length() < RECORD_BYTES_MIN || record.is_last_write_wins() {
         return;
     }
-    let Ok(bundle) = RawBundle::parse(record.as_slice()) else { return visitor(at, record.as_slice()) };
+    let Ok(bundle) = RawBundle::parse(record.as_slice()) else { return visitor(at, record.bytes().clone()) };
     for (suffix, member) in bundle.members.iter().filter(|(_, member)| member.len() >= RECORD_BYTES_MIN) {
-        visitor(KeyRef { key: &[at.key, suffix].concat(), ..at }, member);
+        visitor(KeyRef { key: &[at.key, suffix].concat(), ..at }, record.bytes().slice_ref(member));
     }
 }

@@ -333,11 +333,11 @@ impl ReplicaStore for StoreHandle {
         // after the read, because a scrub marks a range as lost before it removes data (invariant S3).
         core.check_trusted(at.table, TokenRange::single(at.token))?;
         let record = update.change(present?)?;
-        let position =
-            record.with_checked(|record| core.merge_locked(&mut locked, at, record, durability))??;
+        let encoded = RecordBytes::from_record(&record);
+        let position = core.merge_locked(&mut locked, at, &record.checked(encoded.bytes())?, durability)?;
         update.applied();
         drop((locked, admitted));
-        Ok(Updated { record, durable: core.wait(position, durability, &self.queue) })
+        Ok(Updated { record, encoded, durable: core.wait(position, durability, &self.queue) })
     }
 
     fn with_token(

@@ -4,11 +4,14 @@ use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::memtable::{BatchCursor, ChunkPool, Memtable, MemtableCursor, MemtablePostingScan};
 use crate::terms::TermExtractor;
-use dunlin_types::record::LwwRecord;
+use bytes::Bytes;
 use dunlin_types::record::raw::latest_value;
-use dunlin_types::record::row::{RawRow, Row, RowCell};
+use dunlin_types::record::row::{RawRow, Row, RowCell, encode_insert};
+use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::schema::IndexId;
-use dunlin_types::{CheckedRecord, HostId, Micros, Record, RecordValue, Token};
+use dunlin_types::{
+    Actor, CheckedRecord, Context, Dot, Generation, HostId, Micros, Record, RecordBytes, RecordValue, Token,
+};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -76,10 +79,7 @@ fn growing_large_record_does_not_leak_memory() {
         let held = memtable.get(Token(5), b"k", |held, _| held == &record[..]);
         assert_eq!(held, Some(true));
     }
-    assert!(
-        memtable.bytes() == grown && grown < 3_200_000,
-        "{grown} bytes used for a 2,000,000-byte record plus spare capacity"
-    );
+    assert!(memtable.bytes() == grown && grown < 2_100_000, "{grown} bytes used for a 2,000,000-byte record");
 }
 
 /// Returns a write that adds elements to a set, after clearing it if `clears` is set.
@@ -193,16 +193,69 @@ fn overwrites_of_a_collection_leave_nothing_behind() {
     assert_eq!(memtable.get(Token(5), b"k", |found, _| found.to_vec()).unwrap(), overwrite(5000).to_bytes());
 }
 
+/// Returns the write of a sibling of `bytes`, which supersedes the write `replaced` of the same actor unless that is 0.
+fn sibling(counter: u64, replaced: u64, bytes: usize) -> Record {
+    let dot = |counter| Dot { actor: Actor { host: HostId([1; 16]), generation: Generation(1) }, counter };
+    let mut context = Context::new();
+    if replaced > 0 {
+        context.add_dot(dot(replaced));
+    }
+    Record::Siblings(SiblingSet::detached(
+        &context,
+        dot(counter),
+        encode_insert(Micros(counter), None, &vec![7; bytes]),
+    ))
+}
+
+fn shared(memtable: &Memtable) -> Bytes {
+    memtable.lock(Token(5)).unwrap().entries(Token(5)).unwrap().get_shared(b"k").unwrap().1.unwrap().clone()
+}
+
 #[test]
-fn chunk_of_a_large_record_is_reused_for_one_of_a_similar_size() {
-    let allocated = |pool: &Arc<ChunkPool>, bytes: usize| {
-        let value = RecordValue { written: Micros(1), expires: None, data: Some(vec![0; bytes].into()) };
-        merge(&Memtable::new(pool), &Record::Latest(LwwRecord::new(HostId([1; 16]), value)))
-    };
-    let pool = Arc::new(ChunkPool::new(1 << 20));
-    let first = allocated(&pool, 500_000);
-    assert_eq!(allocated(&pool, 490_000), first);
-    assert!(allocated(&pool, 300_000) < first, "a much larger chunk is not used");
-    allocated(&pool, 400_000);
-    assert!(allocated(&pool, 490_000) < first, "the oldest chunk is freed beyond the limit");
+fn large_record_keeps_the_buffer_of_its_write() {
+    let memtable = Memtable::new(&Arc::new(ChunkPool::new(0)));
+    for counter in 1..=2 {
+        let write = RecordBytes::from_record(&sibling(counter, counter - 1, 100_000));
+        let at = LogPosition(counter);
+        memtable.merge(Token(5), b"k", &write.checked().unwrap(), at, at, |_, _| ()).unwrap();
+        assert_eq!(shared(&memtable).as_ptr(), write.as_slice().as_ptr());
+    }
+    assert!((100_000..110_000).contains(&memtable.bytes()));
+}
+
+#[test]
+fn write_beside_large_siblings_seldom_rewrites_them() {
+    let memtable = Memtable::new(&Arc::new(ChunkPool::new(0)));
+    let size = || memtable.lock(Token(5)).unwrap().entries(Token(5)).unwrap().unmerged_bytes(b"k").unwrap();
+    for counter in 1..=90 {
+        merge(&memtable, &sibling(counter, 0, 10_000));
+    }
+    let rewrites = (91..731).filter(|counter| {
+        let before = size();
+        merge(&memtable, &sibling(*counter, counter - 1, 10_000));
+        size() < before + 10_000
+    });
+    assert_eq!(rewrites.count(), 10);
+    assert!(memtable.bytes() < 4_000_000, "{}", memtable.bytes());
+}
+
+proptest! {
+    #[test]
+    fn large_siblings_read_as_their_merge(
+        steps in prop::collection::vec((1..200u64, 0..200u64, 0..10u8), 1..200),
+    ) {
+        let memtable = Memtable::new(&Arc::new(ChunkPool::new(0)));
+        let mut expected = Record::Siblings(SiblingSet::default());
+        let mut grown = 0;
+        for (counter, replaced, kind) in steps {
+            let write = sibling(counter, replaced % counter, [10, 3000, 20_000][counter as usize % 3]);
+            grown += merge(&memtable, &write);
+            expected.merge(&write);
+            if kind == 0 {
+                prop_assert!(memtable.get(Token(5), b"k", |found, _| found == expected.to_bytes()).unwrap());
+            }
+        }
+        prop_assert!(memtable.get(Token(5), b"k", |found, _| found == expected.to_bytes()).unwrap());
+        prop_assert_eq!(memtable.bytes(), grown);
+    }
 }

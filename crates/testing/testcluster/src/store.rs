@@ -453,8 +453,8 @@ impl ReplicaStore for FaultyStore {
         if self.fails_late.load(SeqCst) {
             return self.with(at.table).update(at, &mut LateFailure(update), durability);
         }
-        let Updated { record, durable } = self.with(at.table).update(at, update, durability)?;
-        Ok(Updated { record, durable: self.finish_write(durable, durability) })
+        let Updated { record, encoded, durable } = self.with(at.table).update(at, update, durability)?;
+        Ok(Updated { record, encoded, durable: self.finish_write(durable, durability) })
     }
 
     fn with_token(

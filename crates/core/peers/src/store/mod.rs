@@ -458,6 +458,8 @@ pub trait ReplicaStore: Send + Sync {
 pub struct Updated {
     /// Record returned by the update function and merged into the store.
     pub record: Record,
+    /// Its encoding.
+    pub encoded: RecordBytes,
     /// Future that completes when the write has the requested durability.
     pub durable: DurabilityFuture,
 }

@@ -21,7 +21,9 @@ use dunlin_peers::load::hot_keys::KeyAccess;
 use dunlin_peers::message::hints::{Hint, LoggedBatch};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
-use dunlin_types::{ClusterError, ConflictMode, Consistency, ErrorCode, Hlc, MonoTime, ReplicaOutcome};
+use dunlin_types::{
+    ClusterError, ConflictMode, Consistency, ErrorCode, Hlc, MonoTime, RecordBytes, ReplicaOutcome,
+};
 use futures::{FutureExt, TryFutureExt};
 
 use futures::future::{join_all, try_join_all};
@@ -259,8 +261,13 @@ impl Coordinator {
 
         let (signal, copied) = oneshot::channel();
         let kind = WriteKind::BatchPart { request: part.request, write, copied: signal };
-        let mut fanout =
-            WriteFanout::new(self, Arc::clone(&part.target), (&part.key, &write.record), kind, deadline);
+        let mut fanout = WriteFanout::new(
+            self,
+            Arc::clone(&part.target),
+            (&part.key, RecordBytes::from_record(&write.record)),
+            kind,
+            deadline,
+        );
         fanout.compares_locally = part.compares_locally;
         let result = fanout.run().await;
         fanout.cache_request_id(&part.target, result.is_ok());

@@ -13,7 +13,7 @@ use dunlin_types::limits::{MUTATION_BYTES_MAX, ROW_BYTES_MAX};
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::{Bundle, SiblingSet};
 use dunlin_types::{
-    ClusterError, ConflictMode, Consistency, ErrorCode, Key, Micros, MonoTime, Record, TableDef,
+    ClusterError, ConflictMode, Consistency, ErrorCode, Key, Micros, MonoTime, Record, RecordBytes, TableDef,
 };
 
 impl Coordinator {
@@ -115,7 +115,10 @@ impl Coordinator {
         deadline: MonoTime,
     ) -> Result<(), Box<ClusterError>> {
         let target = self.target(self.core.views.load(), table, key, level)?;
-        WriteFanout::new(self, target, (key, record), WriteKind::Decided, deadline).run().await.map(drop)
+        WriteFanout::new(self, target, (key, RecordBytes::from_record(record)), WriteKind::Decided, deadline)
+            .run()
+            .await
+            .map(drop)
     }
 
     fn superseding_siblings(

@@ -2,7 +2,7 @@
 
 use super::redundant::{KnownRedundant, REDUNDANT_FROM_BYTES, VersionId};
 use crate::LogPosition;
-use crate::entry::merge_into;
+
 use crate::error::EngineError;
 use crate::memtable::TokenEntries;
 use crate::options::ReadMode;
@@ -10,7 +10,7 @@ use crate::sstable::SsTable;
 use bytes::Bytes;
 use dunlin_types::codec::is_worth_sharing;
 use dunlin_types::record::acceptor_state;
-use dunlin_types::record::raw::RecordView;
+use dunlin_types::record::raw::{JoinResult, RecordView, join};
 use dunlin_types::{Hlc, Record, Token};
 use std::sync::Arc;
 
@@ -20,18 +20,15 @@ pub(super) const MEMTABLE: &str = "the memtable";
 /// Merged versions of a key found so far by a point lookup.
 #[derive(Default)]
 pub(super) struct MergedRecord {
-    /// First version found, as stored.
-    first: Option<Bytes>,
-    /// Merge of all versions found; set once there is more than one.
-    merged: Option<Vec<u8>>,
-    scratch: Vec<u8>,
+    /// Merge of all versions found. It shares the buffer of a large version that includes the others.
+    merged: Option<Bytes>,
     /// Log position of the last synced write in a memtable.
     pub(super) position: LogPosition,
 }
 
 impl MergedRecord {
     pub(super) fn current(&self) -> Option<&[u8]> {
-        self.merged.as_deref().or(self.first.as_deref())
+        self.merged.as_deref()
     }
 
     #[inline]
@@ -41,18 +38,35 @@ impl MergedRecord {
 
     /// Adds a version, and returns whether that has changed the merge.
     pub(super) fn add(&mut self, record: &[u8], file: &str) -> Result<bool, EngineError> {
-        let Some(first) = &self.first else {
-            self.first = Some(Bytes::copy_from_slice(record));
-            return Ok(true);
-        };
-        merge_into(self.merged.get_or_insert_with(|| first.to_vec()), record, &mut self.scratch, file)
+        self.add_with(record, file, || Bytes::copy_from_slice(record))
+    }
+
+    /// Like [`MergedRecord::add`]. `keep` returns `record`, and is called if that includes all versions so far.
+    #[inline]
+    fn add_with(
+        &mut self,
+        record: &[u8],
+        file: &str,
+        keep: impl FnOnce() -> Bytes,
+    ) -> Result<bool, EngineError> {
+        let mut joined = Vec::new();
+        let result =
+            self.current().map_or(Ok(JoinResult::Second), |current| join(current, record, &mut joined));
+        self.merged =
+            Some(match result.map_err(|e| EngineError::corrupt(file, e.offset as u64, e.what))? {
+                JoinResult::First => return Ok(false),
+                JoinResult::Second => keep(),
+                JoinResult::New => joined.into(),
+            });
+        Ok(true)
     }
 
     #[inline]
     pub(super) fn add_memtable(&mut self, entries: &TokenEntries<'_>, key: &[u8]) -> Result<(), EngineError> {
-        let Some((record, position)) = entries.get(key) else { return Ok(()) };
+        let Some((record, shared, position)) = entries.get_shared(key) else { return Ok(()) };
         self.position = self.position.max(position);
-        self.add(record, MEMTABLE).map(drop)
+        self.add_with(record, MEMTABLE, || shared.cloned().unwrap_or_else(|| Bytes::copy_from_slice(record)))
+            .map(drop)
     }
 
     /// Adds the version in an SSTable whose filter allows the token.
@@ -75,11 +89,13 @@ impl MergedRecord {
         }
 
         let add = |record: &[u8], block: &Arc<[u8]>| {
-            if self.first.is_some() || !is_worth_sharing(record, block) {
-                return self.add(record, &sstable.path);
-            }
-            self.first = Some(Bytes::from_owner(Arc::clone(block)).slice_ref(record));
-            Ok(true)
+            self.add_with(record, &sstable.path, || {
+                if is_worth_sharing(record, block) {
+                    Bytes::from_owner(Arc::clone(block)).slice_ref(record)
+                } else {
+                    Bytes::copy_from_slice(record)
+                }
+            })
         };
         let has_changed = sstable.get_with_block(token, key, mode, add)?.transpose()?;
         if let (Some(version), Some(false)) = (version, has_changed) {
@@ -89,7 +105,7 @@ impl MergedRecord {
     }
 
     pub(super) fn into_bytes(self) -> Option<Bytes> {
-        self.merged.map(Bytes::from).or(self.first)
+        self.merged
     }
 
     /// Returns whether the current record is so new that an SSTable of single cells, whose maximum timestamp

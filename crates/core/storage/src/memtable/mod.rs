@@ -3,13 +3,14 @@
 //! It is sharded by the token's top bits, so iterating over the shards in order gives token order. Each shard
 //! is a B-tree keyed only by the integer token, with keys and records in a separate arena: a skip list would
 //! cost one cache miss per level. A token with several keys has an ordered index of its own. Records are
-//! merged in place; one that outgrows its slot moves to the end of the arena. Large collections are
-//! merged lazily instead ([`arena::OperandRow`]).
+//! merged in place; one that outgrows its slot moves to the end of the arena. [`large`] records are
+//! kept outside it, and may be merged lazily.
 
 mod arena;
 mod code_source;
 mod cursor;
 mod key_index;
+mod large;
 mod posting_scan;
 mod postings;
 mod shard;

@@ -178,7 +178,9 @@ pub(super) fn next_stripe(token: Token) -> Option<Token> {
 /// Returns the record of a key, unless it has operands and is too large to be merged by every write.
 pub(super) fn comparable_record<'a>(shard: &'a Shard, token: Token, key: &[u8]) -> Option<&'a [u8]> {
     let (at, header) = shard.entries(token)?.find(key)?;
-    let is_cheap =
-        shard.arena.operand_row(&header).is_none_or(|row| row.unmerged_bytes() <= COMPARED_BYTES_MAX);
+    let is_cheap = shard
+        .arena
+        .large(&header)
+        .is_none_or(|large| !large.has_operands() || large.unmerged_bytes() <= COMPARED_BYTES_MAX);
     is_cheap.then(|| shard.arena.record(at, &header))
 }

@@ -1,29 +1,25 @@
 //! One shard of a memtable: the entries of a range of tokens, under one lock.
 
-use super::arena::{Arena, ArenaAddress, CHUNK_BYTES_MAX, ChunkPool, EntryPositions, OperandRow};
+use super::arena::{Arena, ArenaAddress, ChunkPool, EntryPositions};
 use super::key_index::KeyIndex;
+use super::large::{LARGE_FROM_BYTES, LargeRecord, is_operand};
 use super::token_cursor::{TokenEntries, TokenKeys};
 use super::token_map::{TokenMap, TokenSlot};
 use crate::error::EngineError;
+use bytes::Bytes;
+use dunlin_types::Token;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::CheckedEntry;
 use dunlin_types::record::raw::{JoinResult, RecordView};
-use dunlin_types::{Record, Token};
 use std::cell::RefCell;
 
 /// Estimated B-tree overhead per entry, assuming that nodes are two thirds full on average.
 const TREE_BYTES: u64 = ((size_of::<u64>() + size_of::<TokenSlot>()) * 3 / 2 + 4) as u64;
-/// Size above which a thread's merge buffer is freed, after the next merge whose result is no larger than
-/// this.
-const SCRATCH_BYTES_MAX: usize = 64 << 10;
-/// Size of a row in bytes from which writes of elements are kept as operands.
-const OPERANDS_FROM_BYTES: usize = 192;
 /// Name used in place of a file path in errors about memtable data.
 const NAME: &str = "the memtable";
 
 thread_local! {
-    /// Per-thread buffer for merging records. Allocating costs more than copying, and records with many
-    /// siblings are large.
+    /// Per-thread buffer for merging records. Allocating costs more than copying.
     static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -86,8 +82,7 @@ impl Shard {
         let mut store = |arena: &mut Arena, found: Option<ArenaAddress>| match found {
             Some(at) => SCRATCH
                 .with_borrow_mut(|scratch| merge_entry(arena, pool, at, positions, key, record, scratch)),
-            None => arena
-                .push(pool, positions, key, record.bytes, 0)
+            None => insert_entry(arena, pool, positions, key, record)
                 .inspect(|_| *entries += 1)
                 .map(|at| (at, MergeEffect::Inserted))
                 .ok_or_else(|| full(arena)),
@@ -131,12 +126,23 @@ fn corrupt(error: DecodeError) -> EngineError {
     EngineError::corrupt(NAME, error.offset as u64, error.what)
 }
 
-/// Returns whether `stored` is a large row, and it or `record` has elements.
-fn needs_operands(stored: &[u8], record: &CheckedEntry<'_>) -> bool {
-    // A record of similar size costs no more to merge than to write.
-    stored.len() >= OPERANDS_FROM_BYTES.max(2 * record.bytes.len())
-        && stored[0] == Record::LATEST
-        && (record.view.has_elements || RecordView::parse(stored).is_ok_and(|view| view.has_elements))
+/// Appends the entry of a new key. Returns `None` if the arena is full.
+#[inline]
+fn insert_entry(
+    arena: &mut Arena,
+    pool: &ChunkPool,
+    positions: EntryPositions,
+    key: &[u8],
+    record: &CheckedEntry<'_>,
+) -> Option<ArenaAddress> {
+    if record.bytes.len() < LARGE_FROM_BYTES {
+        return arena.push(pool, positions, key, record.bytes);
+    }
+    let at = arena.push(pool, positions, key, &[])?;
+    let mut header = arena.header(at);
+    arena.attach(&mut header, LargeRecord::new(record.to_shared(), &record.view));
+    arena.set_header(at, &header);
+    Some(at)
 }
 
 /// Merges a record into an existing entry. Returns the entry's address, which changes if it is relocated.
@@ -155,16 +161,22 @@ fn merge_entry(
     // wait for every synced write that the entry covers.
     header.positions.visible = header.positions.visible.max(positions.visible);
 
-    if arena.operand_row(&header).is_none() && needs_operands(arena.record(at, &header), record) {
-        let base = arena.record(at, &header);
-        let row = OperandRow::new(base, &RecordView::parse(base).map_err(corrupt)?);
-        arena.attach(&mut header, row);
+    if arena.large(&header).is_none()
+        && let stored = arena.record(at, &header)
+        && (stored.len().max(record.bytes.len()) >= LARGE_FROM_BYTES || is_operand(stored, record))
+    {
+        let view = RecordView::parse(stored).map_err(corrupt)?;
+        let large = LargeRecord::new(Bytes::copy_from_slice(stored), &view);
+        arena.attach(&mut header, large);
     }
-    if arena.operand_row(&header).is_some() {
-        arena.push_operand(&header, record.bytes, &record.view);
-        header.positions.changed = positions.changed;
+
+    if arena.large(&header).is_some() {
+        let has_changed = arena.merge_large(&header, record).map_err(corrupt)?;
+        if has_changed {
+            header.positions.changed = positions.changed;
+        }
         arena.set_header(at, &header);
-        return Ok((at, MergeEffect::Updated));
+        return Ok((at, if has_changed { MergeEffect::Updated } else { MergeEffect::Unchanged }));
     }
 
     let stored = arena.record(at, &header);
@@ -178,14 +190,10 @@ fn merge_entry(
     };
 
     header.positions.changed = positions.changed;
-    let is_long = new.len() > SCRATCH_BYTES_MAX;
+
     let moved = if new.len() > header.capacity as usize {
         let full = EngineError::Overloaded { bytes: arena.bytes() };
-        // A record larger than a chunk is likely to keep growing, so reserve 50% extra.
-        let spare = if new.len() > CHUNK_BYTES_MAX { new.len() / 2 } else { 0 };
-        let moved = arena.push(pool, header.positions, key, new, spare).ok_or(full)?;
-        arena.free_dedicated(at);
-        moved
+        arena.push(pool, header.positions, key, new).ok_or(full)?
     } else {
         arena.set_record(at, &header, new);
         header.record_bytes = new.len() as u32;
@@ -193,9 +201,5 @@ fn merge_entry(
         at
     };
 
-    // A large buffer is kept only for as long as the records need it.
-    if scratch.capacity() > SCRATCH_BYTES_MAX && !is_long {
-        *scratch = Vec::new();
-    }
     Ok((moved, MergeEffect::Updated))
 }

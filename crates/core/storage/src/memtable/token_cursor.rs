@@ -1,14 +1,16 @@
 //! Access to the entries of one token, borrowed from a locked shard.
 
-use super::arena::{Arena, ArenaAddress, ArenaEntryHeader, EntryPositions, OperandRow};
+use super::arena::{Arena, ArenaAddress, ArenaEntryHeader, EntryPositions};
 use super::key_index::{KeyIndex, KeyLeaf, KeySlot};
+use super::large::LargeRecord;
 use crate::LogPosition;
 use crate::cursor::{ANY_TIME, Cursor, Direction};
 use crate::error::EngineError;
 use crate::members::is_tombstones_key;
+use bytes::Bytes;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::raw::{self, RecordView};
-use dunlin_types::{Hlc, Record, Token};
+use dunlin_types::{Hlc, Token};
 use std::ops::RangeInclusive;
 
 /// The entries of one token in one memtable.
@@ -32,6 +34,14 @@ impl<'a> TokenEntries<'a> {
         self.find(key).map(|(at, header)| (self.arena.record(at, &header), header.positions.visible))
     }
 
+    /// Like [`TokenEntries::get`], and also returns the record's shared buffer if it has one.
+    #[inline]
+    pub(crate) fn get_shared(&self, key: &[u8]) -> Option<(&'a [u8], Option<&'a Bytes>, LogPosition)> {
+        let (at, header) = self.find(key)?;
+        let shared = self.arena.large(&header).map(LargeRecord::bytes);
+        Some((self.arena.record(at, &header), shared, header.positions.visible))
+    }
+
     /// Returns the log position of a key's last change.
     pub(crate) fn changed(&self, key: &[u8]) -> Option<LogPosition> {
         self.find(key).map(|(_, header)| header.positions.changed)
@@ -40,7 +50,7 @@ impl<'a> TokenEntries<'a> {
     /// Returns the size of a key's record and operands in bytes, without merging them.
     pub(crate) fn unmerged_bytes(&self, key: &[u8]) -> Option<usize> {
         let (_, header) = self.find(key)?;
-        Some(self.arena.operand_row(&header).map_or(header.record_bytes as usize, OperandRow::unmerged_bytes))
+        Some(self.arena.large(&header).map_or(header.record_bytes as usize, LargeRecord::unmerged_bytes))
     }
 
     /// Returns a key's latest write time, without merging operands. Fails if the record is malformed.
@@ -60,16 +70,16 @@ impl<'a> TokenEntries<'a> {
     #[inline]
     fn written_max_at(&self, at: ArenaAddress) -> Result<Hlc, DecodeError> {
         let header = self.arena.header(at);
-        match self.arena.operand_row(&header) {
-            Some(row) => Ok(*row.written.end()),
+        match self.arena.large(&header) {
+            Some(large) => Ok(*large.written.end()),
             None => raw::written_max(self.arena.record(at, &header)),
         }
     }
 
     fn written_at(&self, at: ArenaAddress) -> Result<RangeInclusive<Hlc>, DecodeError> {
         let header = self.arena.header(at);
-        match self.arena.operand_row(&header) {
-            Some(row) => Ok(row.written.clone()),
+        match self.arena.large(&header) {
+            Some(large) => Ok(large.written.clone()),
             None => RecordView::parse(self.arena.record(at, &header))
                 .map(|view| view.written_min..=view.written_max),
         }
@@ -134,7 +144,7 @@ impl<'a> TokenEntries<'a> {
             leaves,
             key: &[],
             record: &[],
-            operand_row: None,
+            large: None,
             positions: EntryPositions::default(),
         }
     }
@@ -155,7 +165,7 @@ pub(crate) struct TokenCursor<'a> {
     key: &'a [u8],
     record: &'a [u8],
     /// Takes the place of `record`, so that operands are merged only if the record is read.
-    operand_row: Option<&'a OperandRow>,
+    large: Option<&'a LargeRecord>,
     pub(super) positions: EntryPositions,
 }
 
@@ -169,8 +179,8 @@ impl TokenCursor<'_> {
         let Some(&at) = self.direction.take(&mut self.entries) else { return false };
         let (header, key, rest) = self.arena.entry(at);
         self.key = key;
-        self.operand_row = self.arena.operand_row(&header);
-        if self.operand_row.is_none() {
+        self.large = self.arena.large(&header);
+        if self.large.is_none() {
             self.record = &rest[..header.record_bytes as usize];
         }
         self.positions = header.positions;
@@ -230,11 +240,11 @@ impl Cursor for TokenCursor<'_> {
     }
 
     fn record(&self) -> &[u8] {
-        self.operand_row.map_or(self.record, OperandRow::record)
+        self.large.map_or(self.record, |large| large.bytes())
     }
 
     fn kind(&self) -> Option<u8> {
-        self.operand_row.map_or(self.record.first().copied(), |_| Some(Record::LATEST))
+        self.large.map_or(self.record.first().copied(), LargeRecord::kind)
     }
 
     fn position(&self) -> LogPosition {

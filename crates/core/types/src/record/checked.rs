@@ -9,7 +9,8 @@ use super::paxos_state::PaxosRecord;
 use super::raw::{JoinResult, RecordView, is_last_write_wins, join, join_paxos, latest_value};
 use super::raw_siblings::has_only_later_siblings;
 use super::row::is_single_cell;
-use crate::codec::{ByteReader, DecodeError};
+use crate::codec::{ByteReader, DecodeError, share_or_copy};
+use bytes::Bytes;
 
 /// A valid record in its canonical encoding, with its summary. A bundle also has the summary of each member.
 #[derive(Clone, Debug)]
@@ -29,9 +30,16 @@ pub struct CheckedEntry<'a> {
     pub bytes: &'a [u8],
     /// Summary of `bytes`.
     pub view: RecordView,
+    /// The shared buffer that `bytes` are in, if any.
+    buffer: Option<&'a Bytes>,
 }
 
 impl CheckedEntry<'_> {
+    /// Returns the encoding, without a copy if it [is worth sharing](crate::codec::is_worth_sharing).
+    pub fn to_shared(&self) -> Bytes {
+        share_or_copy(self.bytes, self.buffer.unwrap_or(&Bytes::new()))
+    }
+
     /// Merges this record into `stored`, which must be valid too, like [`join`] with this record as the second input. A
     /// write that plainly replaces `stored` is not validated again, and only the start of `stored` is read.
     ///
@@ -73,7 +81,12 @@ impl<'a> CheckedRecord<'a> {
         reader.expect_u8(Record::BUNDLE, "record kind")?;
         let mut members = Vec::new();
         read_members(&mut reader, |suffix, bytes| {
-            members.push(CheckedEntry { suffix, bytes, view: RecordView::parse_canonical(bytes)? });
+            members.push(CheckedEntry {
+                suffix,
+                bytes,
+                view: RecordView::parse_canonical(bytes)?,
+                buffer: None,
+            });
             Ok(())
         })?;
         reader.finish("end of record")?;
@@ -83,7 +96,17 @@ impl<'a> CheckedRecord<'a> {
 
     #[inline]
     fn new(bytes: &'a [u8], view: RecordView, members: Vec<CheckedEntry<'a>>) -> CheckedRecord<'a> {
-        CheckedRecord { whole: CheckedEntry { suffix: &[], bytes, view }, members }
+        CheckedRecord { whole: CheckedEntry { suffix: &[], bytes, view, buffer: None }, members }
+    }
+
+    /// Notes that the record is all of `buffer`.
+    #[inline]
+    pub(super) fn within(mut self, buffer: &'a Bytes) -> CheckedRecord<'a> {
+        self.whole.buffer = Some(buffer);
+        for member in &mut self.members {
+            member.buffer = Some(buffer);
+        }
+        self
     }
 
     /// Returns the canonical encoding.
@@ -127,24 +150,35 @@ impl PaxosRecord {
 }
 
 impl Record {
+    /// Returns the record's encoding, which must be `encoded`, with its summary.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is a bundle with a member that does not belong under its suffix.
+    pub fn checked<'a>(&self, encoded: &'a Bytes) -> Result<CheckedRecord<'a>, DecodeError> {
+        Ok(self.summarise(encoded)?.within(encoded))
+    }
+
     /// Calls `work` with the record's encoding and summary. The encoding is built in a reusable thread-local buffer.
     ///
     /// # Errors
     ///
-    /// Fails without calling `work` if the record is a bundle with a member that does not belong under its suffix.
+    /// Fails like [`Record::checked`], without calling `work`.
     pub fn with_checked<T>(&self, work: impl FnOnce(&CheckedRecord<'_>) -> T) -> Result<T, DecodeError> {
-        self.with_bytes(|bytes| {
-            let checked = match self {
-                // A set keeps its invariant, so its encoding is canonical.
-                Record::Siblings(set) => CheckedRecord::new(bytes, RecordView::of_siblings(set), Vec::new()),
-                _ => CheckedRecord::parse(bytes)?,
-            };
-            debug_assert_eq!(
-                CheckedRecord::parse(bytes).map(|parsed| parsed.whole.view),
-                Ok(checked.whole.view),
-                "invariant V6: an encoded record is canonical"
-            );
-            Ok(work(&checked))
-        })
+        self.with_bytes(|bytes| Ok(work(&self.summarise(bytes)?)))
+    }
+
+    fn summarise<'a>(&self, bytes: &'a [u8]) -> Result<CheckedRecord<'a>, DecodeError> {
+        let checked = match self {
+            // A set keeps its invariant, so its encoding is canonical.
+            Record::Siblings(set) => CheckedRecord::new(bytes, RecordView::of_siblings(set), Vec::new()),
+            _ => CheckedRecord::parse(bytes)?,
+        };
+        debug_assert_eq!(
+            CheckedRecord::parse(bytes).map(|parsed| parsed.whole.view),
+            Ok(checked.whole.view),
+            "invariant V6: an encoded record is canonical"
+        );
+        Ok(checked)
     }
 }

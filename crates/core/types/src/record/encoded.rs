@@ -51,7 +51,7 @@ impl RecordBytes {
     /// Fails exactly when [`RecordBytes::decode`] would fail.
     #[inline]
     pub fn checked(&self) -> Result<CheckedRecord<'_>, DecodeError> {
-        CheckedRecord::parse(&self.0)
+        Ok(CheckedRecord::parse(&self.0)?.within(&self.0))
     }
 
     /// Returns whether this is a record of a last_write_wins table.

@@ -12,7 +12,7 @@ use dunlin_peers::core::count;
 use dunlin_peers::store::local::later_write;
 use dunlin_peers::view::hedge::HedgedOperation;
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
-use dunlin_types::{ClusterError, Consistency, Key, Micros, MonoTime};
+use dunlin_types::{ClusterError, Consistency, Key, Micros, MonoTime, RecordBytes};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,7 +88,13 @@ impl Coordinator {
                 }
                 let kind =
                     WriteKind::LastWriteWins { request, write: &write, is_repeated: is_repeated || is_retry };
-                WriteFanout::new(self, Arc::clone(&target), (key, &write.record), kind, deadline)
+                WriteFanout::new(
+                    self,
+                    Arc::clone(&target),
+                    (key, RecordBytes::from_record(&write.record)),
+                    kind,
+                    deadline,
+                )
             };
             fanout.compares_locally = local == LocalTimestamp::Unread && !is_repeated;
             let result = fanout.run().await;

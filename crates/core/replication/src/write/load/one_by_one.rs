@@ -6,7 +6,7 @@ use crate::quorum::responses::Responses;
 use crate::write::replicate::WriteFanout;
 use crate::write::replicate::kind::WriteKind;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::{ClusterError, Consistency, Key, Record, TableDef};
+use dunlin_types::{ClusterError, Consistency, Key, Record, RecordBytes, TableDef};
 use std::time::Duration;
 
 impl Coordinator {
@@ -35,6 +35,15 @@ impl Coordinator {
         }
 
         let deadline = core.runtime.mono().after(timeout);
-        WriteFanout::new(self, target, (&key, &record), WriteKind::Restore, deadline).run().await.map(drop)
+        WriteFanout::new(
+            self,
+            target,
+            (&key, RecordBytes::from_record(&record)),
+            WriteKind::Restore,
+            deadline,
+        )
+        .run()
+        .await
+        .map(drop)
     }
 }

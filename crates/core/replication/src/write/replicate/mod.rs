@@ -31,8 +31,7 @@ use dunlin_peers::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{
-    ClusterError, Consistency, ErrorCode, Hlc, HostId, Key, Micros, MonoTime, Record, RecordBytes,
-    ReplicaOutcome,
+    ClusterError, Consistency, ErrorCode, Hlc, HostId, Key, Micros, MonoTime, RecordBytes, ReplicaOutcome,
 };
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -70,7 +69,7 @@ impl<'a> WriteFanout<'a> {
     pub fn new(
         coordinator: &'a Coordinator,
         target: Arc<RequestTarget>,
-        (key, record): (&Key, &Record),
+        (key, record): (&Key, RecordBytes),
         kind: WriteKind<'_>,
         deadline: MonoTime,
     ) -> WriteFanout<'a> {
@@ -78,7 +77,7 @@ impl<'a> WriteFanout<'a> {
         let options = kind.into_options(&coordinator.core, &target, made);
         let write = MergeRequest {
             at: target.address(key.clone()),
-            record: RecordBytes::from_record(record),
+            record,
             made,
             durability: options.durability,
             reason: options.reason,

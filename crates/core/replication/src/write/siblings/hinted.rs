@@ -13,7 +13,7 @@ use dunlin_peers::core::count;
 use dunlin_peers::message::hints::{Hint, HintOutcome};
 use dunlin_peers::message::{IdempotentWrite, KnownWrite, SiblingOutcome, SiblingWrite, WriteMark};
 use dunlin_types::error::WriteApplied;
-use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime};
+use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, RecordBytes};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -96,7 +96,13 @@ impl Coordinator {
         } else {
             count(&core.stats.writes);
             let kind = WriteKind::SloppySiblings { request, mark };
-            let mut fanout = WriteFanout::new(self, Arc::clone(target), (key, &record), kind, deadline);
+            let mut fanout = WriteFanout::new(
+                self,
+                Arc::clone(target),
+                (key, RecordBytes::from_record(&record)),
+                kind,
+                deadline,
+            );
             fanout.run().await?;
             fanout.fallbacks()
         };

@@ -113,7 +113,7 @@ impl<'a> CoordinatedWrite<'a> {
     /// context for the client.
     fn into_fanout(
         self,
-        Updated { record, durable }: Updated,
+        Updated { record, encoded, durable }: Updated,
         version: Version,
     ) -> (WriteFanout<'a>, Context) {
         let CoordinatedWrite { coordinator, request, deadline, target, .. } = self;
@@ -131,7 +131,7 @@ impl<'a> CoordinatedWrite<'a> {
         // The fanout awaits the local commit log write together with the remote calls, so that they overlap.
         let durable = trace::local_span("commit log write", || durable);
         let kind = WriteKind::Siblings { request, mark: version.mark(), durable, detached };
-        (WriteFanout::new(coordinator, target, (request.key(), &record), kind, deadline), client_context)
+        (WriteFanout::new(coordinator, target, (request.key(), encoded), kind, deadline), client_context)
     }
 }
 

@@ -1,0 +1,147 @@
+//! A large record of a memtable. It lies outside the arena, in a buffer that the write's message and the readers share.
+//!
+//! A small write to it is kept as a merge operand, as in RocksDB, so that adding an element to a collection, or a sibling
+//! beside others, does not rewrite the record. The operands are merged once their size is a fixed multiple of the
+//! record's, which makes the bytes copied per write constant on average. A read merges them too, and keeps the result for
+//! later reads and writes.
+
+use bytes::Bytes;
+use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, share_or_copy};
+use dunlin_types::record::raw::{JoinResult, RecordView, latest_value};
+use dunlin_types::record::{CheckedEntry, LwwRecord};
+use dunlin_types::{Hlc, Record};
+use std::ops::RangeInclusive;
+use std::sync::OnceLock;
+
+/// Size in bytes from which a record is large.
+pub(super) const LARGE_FROM_BYTES: usize = 16 << 10;
+/// Size of a row in bytes from which writes of elements are kept as operands.
+const ELEMENT_OPERANDS_FROM_BYTES: usize = 192;
+/// Size of the operands, as a multiple of the record's, at which a write merges them. An operand with one small
+/// element is about four times as large as that element within the row.
+const OPERANDS_TO_BASE_MAX: usize = 2;
+/// Number of operands at which a write merges those of siblings. Each of these is compared with all siblings.
+const SIBLING_OPERANDS_MAX: usize = 64;
+
+/// Returns whether `record` should become an operand of `stored`, rather than be merged into it now.
+#[inline]
+pub(super) fn is_operand(stored: &[u8], record: &CheckedEntry<'_>) -> bool {
+    // A record of similar size costs no more to merge than to write.
+    stored.len() >= ELEMENT_OPERANDS_FROM_BYTES.max(2 * record.bytes.len())
+        && match stored[0] {
+            Record::LATEST => {
+                record.view.has_elements || RecordView::parse(stored).is_ok_and(|view| view.has_elements)
+            }
+            Record::SIBLINGS => stored.len() >= LARGE_FROM_BYTES,
+            _ => false,
+        }
+}
+
+/// A record that is large or has operands.
+pub(super) struct LargeRecord {
+    base: Bytes,
+    /// Encoded records, each preceded by its length.
+    operands: Vec<u8>,
+    operand_count: usize,
+    /// Result of merging the base and all operands, if a read has needed it.
+    merged: OnceLock<Bytes>,
+    /// Range that contains all write times.
+    pub(super) written: RangeInclusive<Hlc>,
+    /// Most memory that the record has needed so far, including `merged`, in bytes.
+    pub(super) peak_bytes: usize,
+}
+
+impl LargeRecord {
+    /// Creates the record with the encoding `base`, of which `view` was parsed.
+    pub(super) fn new(base: Bytes, view: &RecordView) -> LargeRecord {
+        LargeRecord {
+            peak_bytes: size_of::<LargeRecord>() + base.len(),
+            base,
+            operands: Vec::new(),
+            operand_count: 0,
+            merged: OnceLock::new(),
+            written: view.written_min..=view.written_max,
+        }
+    }
+
+    /// Merges a record, and returns whether that may have changed this one. Fails if the stored record is corrupt.
+    pub(super) fn merge(&mut self, record: &CheckedEntry<'_>) -> Result<bool, DecodeError> {
+        if let Some(merged) = self.merged.take() {
+            self.replace(merged);
+        }
+
+        if self.has_operands() || is_operand(&self.base, record) {
+            self.push_operand(record.bytes);
+        } else {
+            let mut joined = Vec::new();
+            match record.join_into(&self.base, &mut joined)? {
+                JoinResult::Second if record.bytes != self.base => self.base = record.to_shared(),
+                JoinResult::New if joined != self.base => self.base = joined.into_boxed_slice().into(),
+                _ => return Ok(false),
+            }
+        }
+
+        let RecordView { written_min, written_max, .. } = record.view;
+        self.written = written_min.min(*self.written.start())..=written_max.max(*self.written.end());
+        let merged_bytes = if self.has_operands() { self.unmerged_bytes() } else { 0 };
+        let bytes = size_of::<LargeRecord>() + self.base.len() + self.operands.capacity() + merged_bytes;
+        self.peak_bytes = self.peak_bytes.max(bytes);
+        Ok(true)
+    }
+
+    fn push_operand(&mut self, record: &[u8]) {
+        put_bytes(&mut self.operands, record);
+        self.operand_count += 1;
+        if self.operands.len() >= self.base.len() * OPERANDS_TO_BASE_MAX
+            || self.kind() == Some(Record::SIBLINGS) && self.operand_count >= SIBLING_OPERANDS_MAX
+        {
+            self.replace(self.merge_operands());
+        }
+    }
+
+    fn replace(&mut self, merged: Bytes) {
+        (self.base, self.operands, self.operand_count) = (merged, Vec::new(), 0);
+    }
+
+    /// Returns whether a read may have to merge operands.
+    pub(super) fn has_operands(&self) -> bool {
+        self.operand_count > 0
+    }
+
+    /// Returns the kind byte, without merging operands.
+    pub(super) fn kind(&self) -> Option<u8> {
+        self.base.first().copied()
+    }
+
+    /// Returns the size of the base and the operands.
+    pub(super) fn unmerged_bytes(&self) -> usize {
+        self.base.len() + self.operands.len()
+    }
+
+    /// Returns the merged record in canonical encoding.
+    pub(super) fn bytes(&self) -> &Bytes {
+        if self.has_operands() { self.merged.get_or_init(|| self.merge_operands()) } else { &self.base }
+    }
+
+    fn operands(&self) -> impl Iterator<Item = &[u8]> {
+        let mut reader = ByteReader::from_slice(&self.operands);
+        std::iter::from_fn(move || reader.slice("operand").ok())
+    }
+
+    fn merge_operands(&self) -> Bytes {
+        let records = || std::iter::once(&self.base[..]).chain(self.operands());
+        let rows = LwwRecord::merge_all(records().filter_map(|record| latest_value(record).ok()?))
+            .ok()
+            .map(Record::Latest);
+
+        // Records of another kind, and all records if a row is corrupt, are merged in pairs.
+        let is_corrupt = rows.is_none();
+        let others = records().filter(|record| is_corrupt || record.first() != Some(&Record::LATEST));
+        let decoded = others.flat_map(|record| Record::decode(&share_or_copy(record, &self.base)));
+        let merged = decoded.chain(rows).reduce(|mut all, next| {
+            all.merge(&next);
+            all
+        });
+        merged.map_or_else(|| self.base.clone(), |merged| merged.to_bytes())
+    }
+}
