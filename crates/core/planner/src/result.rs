@@ -1,13 +1,15 @@
 //! The columns and cells of a result.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use dunlin_cql::text::reply::{ReplyCell, SharedText};
 use dunlin_types::Micros;
-use dunlin_types::binding::cell_values;
+
 use dunlin_types::schema::ColumnType;
 
 /// Length that stands for null.
 const NULL: i32 = -1;
+/// Length that stands for the next of the shared values.
+const SHARED: i32 = -2;
 /// Room that a growing buffer leaves for further cells, so that those after a large value need not move it.
 const SPARE_BYTES: usize = 256;
 
@@ -57,10 +59,13 @@ impl ResultColumn {
 }
 
 /// The cells of a result, row after row, in one buffer. It has the encoding in which the native protocol sends them:
-/// for each cell a length of 32 bits, which is negative for null, and the value.
+/// for each cell a length of 32 bits, which is negative for null, and the value. A large value may instead stay in
+/// the buffer of its record.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ResultCells {
     encoded: Vec<u8>,
+    /// The values that were not copied, each with the position of its length in `encoded`.
+    shared: Vec<(usize, Bytes)>,
     count: usize,
 }
 
@@ -88,8 +93,16 @@ impl ResultCells {
         self.count += 1;
     }
 
+    /// Appends a cell without copying its value, which must be shorter than 2 GiB.
+    pub fn push_shared(&mut self, value: Bytes) {
+        self.shared.push((self.encoded.len(), value));
+        self.encoded.extend_from_slice(&SHARED.to_be_bytes());
+        self.count += 1;
+    }
+
     /// Appends the cells of `other`.
     pub fn append(&mut self, other: &ResultCells) {
+        self.shared.extend(other.shared.iter().map(|(at, value)| (self.encoded.len() + at, value.clone())));
         self.encoded.extend_from_slice(&other.encoded);
         self.count += other.count;
     }
@@ -105,22 +118,48 @@ impl ResultCells {
         self.count
     }
 
+    /// Returns the size of the encoding of all cells.
+    pub fn bytes(&self) -> usize {
+        self.encoded.len() + self.shared.iter().map(|(_, value)| value.len()).sum::<usize>()
+    }
+
     /// Returns the encoding of all cells.
     #[inline]
     pub fn into_encoded(self) -> Vec<u8> {
-        self.encoded
+        if self.shared.is_empty() {
+            return self.encoded;
+        }
+        let mut all = ResultCells { encoded: Vec::with_capacity(self.bytes()), ..ResultCells::default() };
+        let mut start = 0;
+        for (at, value) in &self.shared {
+            all.encoded.extend_from_slice(&self.encoded[start..*at]);
+            all.push(Some(value));
+            start = at + size_of::<i32>();
+        }
+        all.encoded.extend_from_slice(&self.encoded[start..]);
+        all.encoded
+    }
+
+    /// Returns the values of all cells; `None` is null.
+    #[inline]
+    pub fn into_values(self) -> impl Iterator<Item = Option<Bytes>> {
+        let mut encoded = Bytes::from(self.encoded);
+        let mut shared = self.shared.into_iter();
+        (0..self.count).map(move |_| match encoded.get_i32() {
+            SHARED => shared.next().map(|(_, value)| value),
+            length => usize::try_from(length).ok().map(|length| encoded.split_to(length)),
+        })
     }
 
     /// Splits the cells into rows with these columns, of which there must be at least one.
     pub fn into_rows(self, columns: &[ResultColumn]) -> Vec<Vec<ReplyCell>> {
         debug_assert!(self.count.is_multiple_of(columns.len()), "each row has a cell for each column");
-        let encoded = Bytes::from(self.encoded);
-        let mut values = cell_values(&encoded);
-        let mut next_cell = |column: &ResultColumn| match values.next().flatten() {
-            Some(value) => column.reply_cell(encoded.slice_ref(value)),
-            None => ReplyCell::Null,
+        let rows = self.count / columns.len();
+        let mut values = self.into_values();
+        let mut next_cell = |column: &ResultColumn| {
+            values.next().flatten().map_or(ReplyCell::Null, |value| column.reply_cell(value))
         };
-        (0..self.count / columns.len()).map(|_| columns.iter().map(&mut next_cell).collect()).collect()
+        (0..rows).map(|_| columns.iter().map(&mut next_cell).collect()).collect()
     }
 }
 
@@ -161,6 +200,24 @@ mod tests {
                 [blob(""), ReplyCell::Null, ReplyCell::Null]
             ]
         );
+    }
+
+    #[test]
+    fn shared_values_read_like_copied_ones() {
+        let large = Bytes::from(vec![7; 100]);
+        let mut row: ResultCells = [Some("a"), None].into_iter().collect();
+        row.push_shared(large.clone());
+        let mut cells = row.clone();
+        cells.append(&row);
+        cells.push(Some(b"z"));
+
+        let row = [Some(Bytes::from("a")), None, Some(large.clone())];
+        let expected = [&row[..], &row, &[Some("z".into())]].concat();
+        let copied = expected.iter().cloned().collect::<ResultCells>().into_encoded();
+        assert_eq!((cells.bytes(), cells.clone().into_encoded()), (copied.len(), copied));
+        let values: Vec<_> = cells.into_values().collect();
+        assert_eq!(values, expected);
+        assert_eq!(values[5].as_ref().unwrap().as_ptr(), large.as_ptr());
     }
 
     #[test]

@@ -144,6 +144,10 @@ pub trait RowSource {
     }
     /// Returns the value of a column that has a single cell, if that is live.
     fn cell_value(&self, column: &ColumnDef) -> Option<&Bytes>;
+    /// Returns one of the row's values without a copy, if it [is worth sharing](dunlin_types::codec::is_worth_sharing).
+    fn share(&self, _value: &[u8]) -> Option<Bytes> {
+        None
+    }
     /// Like [`RowSource::cell_value`], but also returns the value that the live cells of a multi-cell column form.
     fn value(&self, column: &ColumnDef) -> Option<Bytes> {
         self.cell_value(column).cloned()

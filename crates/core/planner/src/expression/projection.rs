@@ -302,7 +302,14 @@ impl Projection {
                 && let RowInput::Value(column, position) = &**input
                 && !column.is_multi_cell
             {
-                put_cell(column_value(row, column, *position), meter, out)?;
+                let value = column_value(row, column, *position);
+                match value.and_then(|value| row.share(value)) {
+                    Some(shared) => {
+                        meter.hold_cell(ResultCells::size_of_cell(shared.len()))?;
+                        out.push_shared(shared);
+                    }
+                    None => put_cell(value, meter, out)?,
+                }
             } else {
                 put_computed(item, &evaluation, &mut computed_bytes, out)?;
             }

@@ -8,10 +8,10 @@ use super::response::{self, BodyBuffer, FENCING_TOKEN, HttpResponse, JSON, add_h
 use super::session::RequestExecutor;
 use bytes::Bytes;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
-use dunlin_planner::ResultColumn;
 use dunlin_planner::expression::{JsonNumbers, JsonValues, write_json};
+use dunlin_planner::{ResultCells, ResultColumn};
 use dunlin_query::{LONG_BYTES, QueryResult, QueryRows};
-use dunlin_types::binding::cell_values;
+
 use dunlin_types::runtime::boxed;
 use hyper::StatusCode;
 use serde::Deserialize;
@@ -125,8 +125,7 @@ fn last_members(page: Option<String>, context: Option<String>, is_applied: bool)
 /// The rows of a read, or those of a condition that failed.
 struct StatementPage {
     columns: Arc<[ResultColumn]>,
-    /// The cells, as [`cell_values`] reads them.
-    cells: Bytes,
+    cells: ResultCells,
     row_count: usize,
     page: Option<String>,
     context: Option<String>,
@@ -136,14 +135,7 @@ struct StatementPage {
 impl StatementPage {
     fn of(QueryRows { columns, cells, page, context, .. }: QueryRows) -> StatementPage {
         let row_count = cells.count() / columns.len();
-        StatementPage {
-            columns,
-            cells: cells.into_encoded().into(),
-            row_count,
-            page,
-            context,
-            is_applied: true,
-        }
+        StatementPage { columns, cells, row_count, page, context, is_applied: true }
     }
 
     async fn respond(self, executor: &RequestExecutor) -> Result<HttpResponse, HttpProblem> {
@@ -151,7 +143,7 @@ impl StatementPage {
         let name_bytes: usize = self.columns.iter().map(|column| column.name.len()).sum();
         let may_grow = name_bytes * (self.row_count + 1) >= LONG_BYTES
             || self.columns.iter().any(|column| !column.ty.is_scalar());
-        executor.fill_body(self.cells.len(), may_grow, move |body| self.encode(body)).await
+        executor.fill_body(self.cells.bytes(), may_grow, move |body| self.encode(body)).await
     }
 
     fn encode(self, mut body: BodyBuffer) -> Result<HttpResponse, HttpProblem> {
@@ -166,15 +158,15 @@ impl StatementPage {
         })?;
 
         body.push(r#"],"rows":["#)?;
-        let mut cells = cell_values(&self.cells);
+        let mut cells = self.cells.into_values();
         body.push_list(0..if columns.is_empty() { 0 } else { self.row_count }, |out, _| {
             let row = cells.by_ref().skip(hidden).take(columns.len());
             out.push("{")?;
             out.push_list(columns.iter().zip(&names).zip(row), |out, ((column, name), cell)| {
                 out.push(name)?;
                 out.push(":")?;
-                let value = cell.map(|cell| self.cells.slice_ref(cell));
-                write_json(&column.ty, value.as_ref(), JsonNumbers::Lossless, out)
+
+                write_json(&column.ty, cell.as_ref(), JsonNumbers::Lossless, out)
             })?;
             out.push("}")
         })?;

@@ -11,7 +11,7 @@ use futures::stream::{self, BoxStream};
 use http_body_util::{Either, Full, StreamBody};
 use hyper::body::Frame;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
-use hyper::{Response, StatusCode};
+use hyper::{HeaderMap, Response, StatusCode};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +27,8 @@ pub(super) const BYTES: &str = "application/octet-stream";
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
 
+/// Number of headers of the response to a read.
+const USUAL_HEADERS: usize = 10;
 /// Memory for the parts of long strings that wait in hyper's buffer.
 const PARTS_BYTES: usize = 16 * JsonString::PART_BYTES;
 
@@ -38,6 +40,7 @@ pub(super) type HttpResponse =
 pub(super) fn empty(status: StatusCode) -> HttpResponse {
     let mut response = Response::new(Either::Left(Full::default()));
     *response.status_mut() = status;
+    *response.headers_mut() = HeaderMap::with_capacity(USUAL_HEADERS);
     response
 }
 
@@ -151,6 +154,19 @@ impl BodyBuffer {
         streamed(status, media_type, self.into_stream())
     }
 
+    /// Returns a response whose body is `value`, without copying it. Fails like [`BodyBuffer::push`].
+    pub fn respond_with(
+        mut self,
+        status: StatusCode,
+        media_type: &'static str,
+        value: Bytes,
+    ) -> Result<HttpResponse, QueryError> {
+        self.hold(value.len())?;
+        let is_reserved = self.held > self.free_bytes;
+        let body = if is_reserved { Bytes::from_owner(ReservedValue { value, _body: self }) } else { value };
+        Ok(full(status, media_type, body))
+    }
+
     fn into_stream(mut self) -> BoxStream<'static, Bytes> {
         let strings = std::mem::take(&mut self.strings);
         parts_of(Bytes::from_owner(self), strings)
@@ -184,6 +200,18 @@ fn parts_of(bytes: Bytes, strings: Vec<(usize, JsonString)>) -> BoxStream<'stati
         std::iter::once(before).chain(string.map(Bytes::from))
     });
     stream::iter(parts.chain([last]).filter(|part| !part.is_empty())).boxed()
+}
+
+/// A value that is being sent, and the buffer that has reserved its memory.
+struct ReservedValue {
+    value: Bytes,
+    _body: BodyBuffer,
+}
+
+impl AsRef<[u8]> for ReservedValue {
+    fn as_ref(&self) -> &[u8] {
+        &self.value
+    }
 }
 
 /// One client's hold on a shared body, and on the memory of its own parts.

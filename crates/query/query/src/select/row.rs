@@ -7,7 +7,7 @@ use dunlin_planner::PlanError;
 use dunlin_planner::value::document::alternatives;
 use dunlin_planner::value::multi_cell::{assemble_block, has_live_element, ordered_cells};
 use dunlin_types::cluster_time::UNCONFIRMED_TIME;
-use dunlin_types::codec::DecodeError;
+use dunlin_types::codec::{DecodeError, is_worth_sharing};
 use dunlin_types::record::raw::{latest_value, only_sibling};
 use dunlin_types::record::row::{RawColumn, RawElements, RawRow, Row, RowCell, counter, list, single_cell};
 use dunlin_types::record::{Origin, RawValue};
@@ -94,13 +94,15 @@ pub(crate) struct DecodedRow {
     pub state: RowState,
     /// Highest id of a column with a cell, live or not. It may belong to a later definition of the table.
     pub last_column: ColumnId,
+    /// The buffer that the record is a part of, if a result may share its values.
+    pub large_buffer: Option<Bytes>,
 }
 
 impl DecodedRow {
     /// Makes this a row with one version that has no cells, and keeps the memory for them.
     #[inline]
     fn reset(&mut self) {
-        let DecodedRow { versions, reduced, context, state, last_column } = self;
+        let DecodedRow { versions, reduced, context, state, last_column, large_buffer: _ } = self;
         if versions.len() != 1 {
             versions.resize_with(1, LiveCells::default);
         }
@@ -173,7 +175,9 @@ impl RowDecoder<'_> {
         if self.now == UNCONFIRMED_TIME && Record::decode_slice(record).map_err(corrupt_record)?.has_ttl() {
             return Err(PlanError::unconfirmed_time().into());
         }
-        self.decode_versions(row, buffer, record, matches).map_err(corrupt_record)
+        self.decode_versions(row, buffer, record, matches).map_err(corrupt_record)?;
+        row.large_buffer = is_worth_sharing(record, buffer).then(|| buffer.clone());
+        Ok(())
     }
 
     #[inline]

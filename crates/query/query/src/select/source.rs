@@ -8,6 +8,7 @@ use dunlin_planner::Meter;
 use dunlin_planner::expression::projection::RowSource;
 use dunlin_planner::value::key::ClusteringValues;
 use dunlin_planner::value::multi_cell::ordered_cells;
+use dunlin_types::codec::is_worth_sharing;
 use dunlin_types::partition::key::{self, STATICS};
 use dunlin_types::record::{Origin, RawValue};
 use dunlin_types::schema::{ColumnDef, ColumnKind};
@@ -112,6 +113,12 @@ impl RowSource for VersionSource<'_> {
     #[inline]
     fn cell_value(&self, column: &ColumnDef) -> Option<&Bytes> {
         self.cell(column)?.data.as_ref()
+    }
+
+    #[inline]
+    fn share(&self, value: &[u8]) -> Option<Bytes> {
+        let buffer = self.row.large_buffer.as_ref()?;
+        is_worth_sharing(value, buffer).then(|| buffer.slice_ref(value))
     }
 
     fn value(&self, column: &ColumnDef) -> Option<Bytes> {

@@ -2,6 +2,8 @@
 
 use crate::http::problem::HttpProblem;
 use crate::http::response::{BodyBuffer, HttpResponse, add_header};
+use bytes::Bytes;
+use dunlin_types::codec::share_or_copy;
 use http_range_header::{ParsedRanges, parse_range_header};
 use hyper::header::{ACCEPT_RANGES, CONTENT_RANGE, HeaderValue, IF_RANGE, RANGE};
 use hyper::{HeaderMap, StatusCode};
@@ -27,10 +29,10 @@ impl RangeRequest {
 
 /// Returns the response with a value or its range; 416 if the range has none of its bytes.
 pub(super) fn respond(
-    value: &[u8],
+    value: &Bytes,
     media_type: &'static str,
     request: Option<&RangeRequest>,
-    mut body: BodyBuffer,
+    body: BodyBuffer,
 ) -> Result<HttpResponse, HttpProblem> {
     let length = value.len();
     let mut response = match request.map(|request| request.range.validate(length as u64)) {
@@ -38,8 +40,8 @@ pub(super) fn respond(
         Some(Ok(ranges)) if !ranges.is_empty() => {
             let position = |at: &u64| usize::try_from(*at).expect("a valid range is within the value");
             let (first, last) = (position(ranges[0].start()), position(ranges[0].end()));
-            body.push(&value[first..=last])?;
-            let mut response = body.into_response(StatusCode::PARTIAL_CONTENT, media_type);
+            let part = share_or_copy(&value[first..=last], value);
+            let mut response = body.respond_with(StatusCode::PARTIAL_CONTENT, media_type, part)?;
             add_header(&mut response, CONTENT_RANGE, &format!("bytes {first}-{last}/{length}"));
             response
         }
@@ -50,10 +52,7 @@ pub(super) fn respond(
             add_header(&mut response, CONTENT_RANGE, &format!("bytes */{length}"));
             response
         }
-        _ => {
-            body.push(value)?;
-            body.into_response(StatusCode::OK, media_type)
-        }
+        _ => body.respond_with(StatusCode::OK, media_type, value.clone())?,
     };
     response.headers_mut().insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     Ok(response)

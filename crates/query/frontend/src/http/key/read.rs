@@ -29,6 +29,10 @@ pub(in crate::http) async fn read(
     let table = Arc::clone(&request.table);
     let key = key_cells(&table, &request.key);
     let schema_time = request.schema_time;
+    // Such a value is sent as it is stored, so there is nothing for another thread to do.
+    let is_sent_as_stored = !options.wants_row
+        && result.rows.len() == 1
+        && matches!(table.regulars(), [only] if matches!(only.ty, ColumnType::Blob | ColumnType::Text));
     let encode = move |result: &ReadResult, body| {
         let state = KeyState::of_read(&table, &key, result);
         let tag = entity_tag(&table, schema_time, state.context, options.wants_row);
@@ -42,6 +46,9 @@ pub(in crate::http) async fn read(
         }
         Ok(response)
     };
+    if is_sent_as_stored {
+        return encode(&result, BodyBuffer::new(&executor.session.entrance.services));
+    }
     executor.encode(result, encode).await
 }
 
@@ -122,7 +129,7 @@ impl ReadOptions {
             _ if self.wants_row => row(state, StatusCode::OK, body),
             [ReplyCell::Value(ColumnType::Blob, bytes)] => range::respond(bytes, BYTES, range, body),
             [ReplyCell::Value(ty, bytes)] if self.media_type == TEXT => {
-                range::respond(value_text(ty, bytes).as_bytes(), TEXT, range, body)
+                range::respond(&value_text(ty, bytes).into_bytes(), TEXT, range, body)
             }
             _ => {
                 state.write_value(&mut body, value)?;
