@@ -75,6 +75,13 @@ pub fn is_reserved(word: &str) -> bool {
 #[derive(Clone, Copy)]
 pub struct Quoted<'a>(pub &'a str);
 
+impl Quoted<'_> {
+    /// Appends the text that `Display` gives, at less cost.
+    pub fn push_to(&self, out: &mut String) {
+        if is_plain(self.0) { out.push_str(self.0) } else { out.push_str(&self.to_string()) }
+    }
+}
+
 impl fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if is_plain(self.0) {

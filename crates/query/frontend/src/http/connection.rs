@@ -10,7 +10,7 @@ use crate::receive_budget::{ReceiveBudget, ReceiveShare};
 use crate::stream::{ClientStream, LINGER, close_gracefully};
 use bytes::{Bytes, BytesMut};
 use dunlin_query::{Entrance, QueryError};
-use dunlin_types::runtime::{boxed, timeout};
+use dunlin_types::runtime::{boxed, boxed_in_place, timeout};
 use futures::FutureExt;
 use hyper::body::{Body, Incoming};
 use hyper::header::{CONNECTION, HeaderValue};
@@ -118,7 +118,7 @@ async fn respond(
     let must_close = has_long_head || body.is_err();
 
     // hyper drops this future if the connection fails, but a write that has started must run to completion.
-    let handling = Box::pin(routes::respond(Arc::clone(&session), access, head, body));
+    let handling = boxed_in_place(|| routes::respond(Arc::clone(&session), access, head, body));
     let mut handling = scopeguard::guard(handling, |unfinished| {
         drop(session.entrance.services.runtime().spawn("client-connection", Box::pin(unfinished.map(drop))));
     });
@@ -151,11 +151,14 @@ async fn receive(
         }
 
         // After `100 Continue`, the stream does not know that a request is incomplete.
-        let next = next_bytes(&mut body, share, received.len());
-        let next = timeout(&**services.runtime(), services.settings.stall_timeout, next).await;
+        let next = tokio::select! {
+            biased;
+            next = next_bytes(&mut body, share, received.len()) => next,
+            () = services.coordinator.core().timer(services.settings.stall_timeout) => Err(timed_out()),
+        };
         share.keep();
         session.take_unparsed_bytes();
-        let Some(bytes) = next.ok_or_else(timed_out)?? else { break };
+        let Some(bytes) = next? else { break };
         if let Some(total) = total.filter(|total| share.covers(*total)) {
             received.reserve(total - received.len());
         }

@@ -157,7 +157,7 @@ impl EventSource {
 
     fn statement(&self, wait: Duration) -> BoundStatement {
         let mut statement = self.selection.clone();
-        statement.push(format_args!(" USING WAIT {}s", wait.as_secs()));
+        statement.push(&format!(" USING WAIT {}s", wait.as_secs()));
         match self.since.as_deref() {
             None => {}
             Some("now") => statement.push(" AND SINCE NOW"),

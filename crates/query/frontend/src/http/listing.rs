@@ -57,9 +57,9 @@ pub(super) async fn list(
 fn select_keys(table: &TableDef, key: &[Bytes]) -> BoundStatement {
     let mut select = BoundStatement::default();
     let columns = table.primary_key();
-    select.push(format_args!("SELECT {}", listed(columns.iter().map(|column| Quoted(&column.name)))));
+    select.push(&format!("SELECT {}", listed(columns.iter().map(|column| Quoted(&column.name)))));
     if let Some(column) = only_value(table) {
-        select.push(format_args!(", WRITETIME({})", Quoted(&column.name)));
+        select.push(&format!(", WRITETIME({})", Quoted(&column.name)));
     }
     select.table(" FROM", table);
     select.restrict(table, key);
@@ -99,7 +99,7 @@ fn restrict_and_order(select: &mut BoundStatement, request: &TableRequest) -> Re
 
     if is_reversed {
         let direction = if is_descending { "DESC" } else { "ASC" };
-        select.push(format_args!(" ORDER BY {} {direction}", Quoted(&column.name)));
+        select.push(&format!(" ORDER BY {} {direction}", Quoted(&column.name)));
     }
     Ok(())
 }
@@ -107,7 +107,7 @@ fn restrict_and_order(select: &mut BoundStatement, request: &TableRequest) -> Re
 /// Appends a relation to a `SELECT` whose only markers are those of its relations.
 fn compare(select: &mut BoundStatement, column: &str, operator: &str, value: Bytes) {
     let keyword = if select.values.is_empty() { "WHERE" } else { "AND" };
-    select.bind(format_args!(" {keyword} {} {operator}", Quoted(column)), value);
+    select.bind(&format!(" {keyword} {} {operator}", Quoted(column)), value);
 }
 
 fn encode_page(

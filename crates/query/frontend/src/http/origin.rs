@@ -8,7 +8,7 @@
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode, Version, header};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The host names and origins that an HTTP port accepts. Both are compared without regard to case.
 #[derive(Debug, Default)]
@@ -52,7 +52,14 @@ impl OriginPolicy {
     }
 
     fn check_host(&self, host: &str) -> Result<(), (StatusCode, String)> {
-        if host.parse::<Authority>().is_ok_and(|authority| self.is_known_host(authority.host())) {
+        let is_known =
+            || host.parse::<Authority>().is_ok_and(|authority| self.is_known_host(authority.host()));
+        // The usual forms need no parser of URLs.
+        let name = host
+            .rsplit_once(':')
+            .filter(|(_, port)| port.parse::<u16>().is_ok())
+            .map_or(host, |parts| parts.0);
+        if name == "localhost" || name.parse::<Ipv4Addr>().is_ok() || is_known() {
             return Ok(());
         }
         let why = format!(

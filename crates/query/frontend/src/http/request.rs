@@ -17,6 +17,7 @@ use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Uri};
 use percent_encoding::percent_decode_str;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::iter::successors;
@@ -79,9 +80,10 @@ impl TableRequest {
         let columns = table.primary_key();
         // The last column takes the rest of the path, unless that names a member.
         let texts_max = if table.members_column().is_some() { usize::MAX } else { columns.len() };
-        let mut texts: Vec<&str> = segments.flat_map(|key| key.splitn(texts_max, '/')).collect();
+        let mut texts: Vec<&str> = segments.next().map_or_default(|key| key.splitn(texts_max, '/').collect());
         // Except in a listing, a final slash is an empty key, so that a script with an unset variable names no other rows.
-        let lists = LISTING_PARAMETERS.iter().chain(&["watch"]).any(|name| options.parameter(name).is_some());
+        let lists =
+            options.parameters.keys().any(|name| name == "watch" || LISTING_PARAMETERS.contains(&&**name));
         if lists && head.method.is_safe() {
             texts.pop_if(|last| last.is_empty());
         }
@@ -89,8 +91,10 @@ impl TableRequest {
         for name in texts.iter().skip(columns.len()) {
             member.extend(["/", &escape_name(&decode(name)?)]);
         }
-        let key = columns.iter().zip(texts).map(|(column, text)| parse_value(column, &decode(text)?));
-        let key = key.collect::<Result<_, _>>()?;
+        let mut key = Vec::with_capacity(columns.len());
+        for (column, text) in columns.iter().zip(texts) {
+            key.push(parse_value(column, &decode(text)?)?);
+        }
 
         let schema_time = view.schema.version().0.0;
         Ok(TableRequest { table, schema_time, key, member, body, options })
@@ -273,15 +277,18 @@ fn parse_query(query: &str) -> Result<BTreeMap<String, String>, HttpProblem> {
     let mut parameters = BTreeMap::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        if parameters.insert(decode(name)?, decode(&value.replace('+', " "))?).is_some() {
+        if parameters.insert(decode(name)?.into(), decode(&value.replace('+', " "))?.into()).is_some() {
             return Err(HttpProblem::invalid(format!("parameter {name:?} is given twice")));
         }
     }
     Ok(parameters)
 }
 
-fn decode(text: &str) -> Result<String, HttpProblem> {
+fn decode(text: &str) -> Result<Cow<'_, str>, HttpProblem> {
+    if !text.contains('%') {
+        return Ok(text.into());
+    }
     let message =
         "the URL is not percent-encoded UTF-8; a blob in a key is written as 0x and hexadecimal digits";
-    percent_decode_str(text).decode_utf8().map(String::from).map_err(|_| HttpProblem::invalid(message))
+    percent_decode_str(text).decode_utf8().map_err(|_| HttpProblem::invalid(message))
 }

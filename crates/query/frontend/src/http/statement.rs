@@ -7,14 +7,20 @@ use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::system::DOCUMENT_COLUMN;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use dunlin_types::{BoundValue, TableDef};
-use std::fmt::{Display, Write};
 use uuid::Uuid;
 
 /// The text of a statement, and the value of each of its bind markers.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct BoundStatement {
     pub text: String,
     pub values: Vec<BoundValue>,
+}
+
+impl Default for BoundStatement {
+    /// Returns an empty statement, with room for that of a usual request for one key.
+    fn default() -> BoundStatement {
+        BoundStatement { text: String::with_capacity(192), values: Vec::new() }
+    }
 }
 
 /// The `USING` options and the condition of a write.
@@ -57,18 +63,19 @@ impl BoundStatement {
         let mut read = BoundStatement::default();
         read.push(verb);
         for (index, name) in column_names(table).enumerate() {
-            read.push(format_args!("{} {name}", if index == 0 { "" } else { "," }));
+            read.name(if index == 0 { " " } else { ", " }, name, "");
         }
         read.member(member);
-        read.push(format_args!(", CONTEXT({0}), DELETED({0})", row_column(table)));
+        read.name(", CONTEXT(", row_column(table), ")");
+        read.name(", DELETED(", row_column(table), ")");
         if let Some(column) = only_value(table) {
-            read.push(format_args!(", TTL({})", Quoted(&column.name)));
+            read.name(", TTL(", Quoted(&column.name), ")");
         } else if !member.is_empty() {
-            read.push(format_args!(", TTL({DOCUMENT_COLUMN}"));
+            read.name(", TTL(", Quoted(DOCUMENT_COLUMN), "");
             read.member(member);
             read.push(")");
         } else if !table.has_counters() {
-            read.push(format_args!(", ROW_TTL({})", row_column(table)));
+            read.name(", ROW_TTL(", row_column(table), ")");
         }
         read.table(" FROM", table);
         read.restrict(table, key);
@@ -79,7 +86,7 @@ impl BoundStatement {
     pub fn put(&mut self, table: &TableDef, key: &[Bytes], row: Vec<BoundValue>, clauses: &WriteClauses) {
         self.table("INSERT INTO", table);
         for (index, name) in column_names(table).enumerate() {
-            self.push(format_args!("{}{name}", if index == 0 { " (" } else { ", " }));
+            self.name(if index == 0 { " (" } else { ", " }, name, "");
         }
         for (index, value) in key.iter().cloned().map(BoundValue::Value).chain(row).enumerate() {
             self.push(if index == 0 { ") VALUES (?" } else { ", ?" });
@@ -108,9 +115,10 @@ impl BoundStatement {
     ) {
         self.table("UPDATE", table);
         self.using(clauses);
-        self.push(format_args!(" SET {DOCUMENT_COLUMN}"));
+        self.name(" SET ", Quoted(DOCUMENT_COLUMN), "");
         self.member(member);
-        self.bind(format_args!(" {operator}"), json);
+        self.push(" ");
+        self.bind(operator, json);
         self.restrict(table, key);
         self.condition(table, clauses.condition.as_ref());
     }
@@ -128,8 +136,8 @@ impl BoundStatement {
         let given =
             table.regulars().iter().zip(amounts).filter_map(|(column, amount)| Some((column, (*amount)?)));
         for (index, (column, amount)) in given.enumerate() {
-            let keyword = if index == 0 { " SET" } else { "," };
-            self.bind(format_args!("{keyword} {} +=", Quoted(&column.name)), amount.to_be_bytes().to_vec());
+            self.name(if index == 0 { " SET " } else { ", " }, Quoted(&column.name), "");
+            self.bind(" +=", amount.to_be_bytes().to_vec());
         }
         self.restrict(table, key);
     }
@@ -157,12 +165,9 @@ impl BoundStatement {
             }
         };
 
-        self.bind(
-            format_args!(" {} {name} >=", if key.is_empty() { "WHERE" } else { "AND" }),
-            prefix.to_owned(),
-        );
+        self.bind(&format!(" {} {name} >=", if key.is_empty() { "WHERE" } else { "AND" }), prefix.to_owned());
         if let Some(end) = end {
-            self.bind(format_args!(" AND {name} <"), end);
+            self.bind(&format!(" AND {name} <"), end);
         }
         Ok(())
     }
@@ -171,7 +176,7 @@ impl BoundStatement {
     pub fn exclude_statics(&mut self, table: &TableDef) {
         // This is the only slice that has every row, whatever the type of the column.
         if let Some(column) = table.clustering().first().filter(|_| !table.statics().is_empty()) {
-            self.push(format_args!(" AND {} NOT IN ()", Quoted(&column.name)));
+            self.name(" AND ", Quoted(&column.name), " NOT IN ()");
         }
     }
 
@@ -183,17 +188,26 @@ impl BoundStatement {
             clauses.request.map(|id| ("REQUEST", id.as_bytes().to_vec())),
         ];
         for (index, (name, value)) in options.into_iter().flatten().enumerate() {
-            self.bind(format_args!(" {} {name}", if index == 0 { "USING" } else { "AND" }), value);
+            self.push(if index == 0 { " USING " } else { " AND " });
+            self.bind(name, value);
         }
     }
 
-    pub fn push(&mut self, text: impl Display) {
-        write!(self.text, "{text}").expect("writing to a string cannot fail");
+    pub fn push(&mut self, text: &str) {
+        self.text.push_str(text);
+    }
+
+    /// Appends a name between two texts.
+    pub fn name(&mut self, before: &str, name: Quoted<'_>, after: &str) {
+        self.push(before);
+        name.push_to(&mut self.text);
+        self.push(after);
     }
 
     /// Appends text, followed by a marker for `value`.
-    pub fn bind(&mut self, text: impl Display, value: impl Into<Bytes>) {
-        self.push(format_args!("{text} ?"));
+    pub fn bind(&mut self, text: &str, value: impl Into<Bytes>) {
+        self.push(text);
+        self.push(" ?");
         self.values.push(BoundValue::Value(value.into()));
     }
 
@@ -204,7 +218,9 @@ impl BoundStatement {
     }
 
     pub fn table(&mut self, keywords: &str, table: &TableDef) {
-        self.push(format_args!("{keywords} {}.{}", Quoted(&table.keyspace), Quoted(&table.name)));
+        self.push(keywords);
+        self.name(" ", Quoted(&table.keyspace), ".");
+        self.name("", Quoted(&table.name), "");
     }
 
     fn member(&mut self, pointer: &str) {
@@ -216,8 +232,8 @@ impl BoundStatement {
 
     pub fn restrict(&mut self, table: &TableDef, key: &[Bytes]) {
         for (index, (column, value)) in table.primary_key().iter().zip(key).enumerate() {
-            let keyword = if index == 0 { "WHERE" } else { "AND" };
-            self.bind(format_args!(" {keyword} {} =", Quoted(&column.name)), value.clone());
+            self.name(if index == 0 { " WHERE " } else { " AND " }, Quoted(&column.name), "");
+            self.bind(" =", value.clone());
         }
     }
 
@@ -227,12 +243,13 @@ impl BoundStatement {
             Some(Precondition::Absent | Precondition::Present) if let Some(column) = only_value(table) => {
                 let operator = if condition == Some(&Precondition::Absent) { "=" } else { "!=" };
                 // In `INSERT`, a column named `context` needs the quotes.
-                self.push(format_args!(r#" IF "{}" {operator} null"#, column.name.replace('"', r#""""#)));
+                self.push(&format!(r#" IF "{}" {operator} null"#, column.name.replace('"', r#""""#)));
             }
             Some(Precondition::Absent) => self.push(" IF NOT EXISTS"),
             Some(Precondition::Present) => self.push(" IF EXISTS"),
             Some(Precondition::Unchanged(context)) => {
-                self.bind(format_args!(" IF CONTEXT({}) =", row_column(table)), context.clone());
+                self.name(" IF CONTEXT(", row_column(table), ")");
+                self.bind(" =", context.clone());
             }
         }
     }

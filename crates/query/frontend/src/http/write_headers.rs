@@ -5,6 +5,7 @@ use super::problem::HttpProblem;
 use super::request::TableRequest;
 use dunlin_types::schema::ColumnType;
 use hyper::StatusCode;
+use hyper::header::{HeaderName, IF_UNMODIFIED_SINCE};
 use mediatype::names::{BYTERANGES, CHARSET, FORM_DATA, MULTIPART};
 use mediatype::{MediaType, ReadParams};
 
@@ -42,18 +43,25 @@ pub(super) fn check(request: &TableRequest) -> Result<(), HttpProblem> {
         other.map_or(Ok(()), |item| Err(unsupported(&format!("{name}: {item:.100}"), advice)))
     };
 
-    for (name, harmless, advice) in OF_WRITE {
-        allow_only(name, harmless, advice)?;
+    // A request has few headers, so each is looked up in the tables.
+    let names = || request.headers.keys().map(HeaderName::as_str);
+    for given in names() {
+        if let Some((name, harmless, advice)) = OF_WRITE.iter().find(|row| row.0.eq_ignore_ascii_case(given))
+        {
+            allow_only(name, harmless, advice)?;
+        }
     }
-    if !request.has("If-Match") {
+    if request.headers.contains_key(IF_UNMODIFIED_SINCE) && !request.has("If-Match") {
         allow_only("If-Unmodified-Since", &[], "a key has no date, so send its ETag in If-Match")?;
     }
 
     if request.body.is_empty() {
         return Ok(());
     }
-    for (name, harmless, status) in OF_BODY {
-        allow_only(name, harmless, ENCODED).map_err(|problem| problem.with_status(status))?;
+    for given in names() {
+        if let Some((name, harmless, status)) = OF_BODY.iter().find(|row| row.0.eq_ignore_ascii_case(given)) {
+            allow_only(name, harmless, ENCODED).map_err(|problem| problem.with_status(*status))?;
+        }
     }
     let Some(text) = request.header("Content-Type")? else { return Ok(()) };
     match MediaType::parse(text).ok().and_then(|media_type| misreading(request, &media_type)) {

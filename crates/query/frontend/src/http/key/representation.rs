@@ -24,7 +24,7 @@ pub(super) fn entity_tag(table: &TableDef, schema_time: u64, context: &str, is_r
     if is_row || value_type(table) == JSON {
         format!("\"{context}.{schema_time:x}{}\"", u8::from(is_row))
     } else {
-        format!("\"{context}\"")
+        ["\"", context, "\""].concat()
     }
 }
 
