@@ -76,6 +76,35 @@ impl NativeConnection {
     }
 }
 
+/// A connection to the HTTP port.
+pub(crate) struct HttpConnection(BufReader<TcpStream>);
+
+/// The parts of an HTTP response that the benchmarks use.
+#[derive(Debug, PartialEq)]
+pub(crate) struct HttpResponse {
+    pub status: u16,
+    /// The header `Dunlin-Context`.
+    pub context: Option<String>,
+    pub body: Vec<u8>,
+}
+
+impl HttpConnection {
+    /// Connects to a node. A read or write fails if it makes no progress for `timeout`.
+    pub(crate) fn open(ip: &str, timeout: Duration) -> Result<HttpConnection> {
+        open(ip, 9040, timeout).map(HttpConnection)
+    }
+
+    /// Returns the socket, for writing requests that are already encoded.
+    pub(crate) fn socket(&self) -> &TcpStream {
+        self.0.get_ref()
+    }
+
+    /// Reads the next response, which may report an error. A body needs a `Content-Length`.
+    pub(crate) fn receive(&mut self) -> Result<HttpResponse> {
+        read_http_response(&mut self.0)
+    }
+}
+
 fn open(ip: &str, port: u16, timeout: Duration) -> Result<BufReader<TcpStream>> {
     let socket = TcpStream::connect((ip, port)).with_context(|| format!("cannot connect to {ip}"))?;
     socket.set_nodelay(true)?;
@@ -103,6 +132,23 @@ fn read_reply(input: &mut impl BufRead, mut on_row: impl FnMut(&[u8]) -> Result<
     }
 }
 
+fn read_http_response(input: &mut impl BufRead) -> Result<HttpResponse> {
+    let mut lines = input.by_ref().lines();
+    let mut next_line = || anyhow::Ok(lines.next().context("the node closed the connection")??);
+    let status = next_line()?.split(' ').nth(1).context("the response has no status")?.parse()?;
+
+    let mut response = HttpResponse { status, context: None, body: Vec::new() };
+    while let Some((name, value)) = next_line()?.split_once(": ") {
+        match name.to_ascii_lowercase().as_str() {
+            "content-length" => response.body.resize(value.parse()?, 0),
+            "dunlin-context" => response.context = Some(value.to_owned()),
+            _ => {}
+        }
+    }
+    input.read_exact(&mut response.body)?;
+    Ok(response)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -119,6 +165,19 @@ mod tests {
 
         assert_eq!(last.unwrap(), "END\trows=2\tpage=x");
         assert_eq!(rows, ["0\ta", "907\tb"]);
+    }
+
+    #[test]
+    fn http_response_ends_after_its_body() {
+        let mut input = "HTTP/1.1 200 OK\r\nDunlin-Context: AQ\r\ncontent-length: 3\r\n\r\ntea\
+                         HTTP/1.1 204 No Content\r\n\r\n"
+            .as_bytes();
+
+        let first = HttpResponse { status: 200, context: Some("AQ".to_owned()), body: b"tea".to_vec() };
+        assert_eq!(read_http_response(&mut input).unwrap(), first);
+        let second = HttpResponse { status: 204, context: None, body: Vec::new() };
+        assert_eq!(read_http_response(&mut input).unwrap(), second);
+        assert!(read_http_response(&mut input).is_err());
     }
 
     #[test]

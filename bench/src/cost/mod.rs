@@ -22,7 +22,8 @@ use xtask::process::{absolute, require};
 /// and the scheduler, which depend on batching. Needs a release build that is neither static nor stripped.
 #[derive(clap::Args)]
 pub struct CostBench {
-    /// put, get, append, slice, count, increment, insert-if, text-put or text-get; with -1 appended, requests are sent singly
+    /// put, get, append, slice, count, increment or insert-if; on a table with siblings, text-put, text-put-context,
+    /// text-get, text-get-context, http-put, http-put-context or http-get; with -1 appended, requests are sent singly
     #[arg(default_values = SAVED)]
     workloads: Vec<String>,
     /// Compare with the build in this directory instead

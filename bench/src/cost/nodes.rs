@@ -1,7 +1,7 @@
 //! Three nodes under callgrind, and the count of a workload on them.
 
 use super::callgrind;
-use super::client::BurstClient;
+use super::client::{BurstClient, Contexts};
 use super::clock::SlowClock;
 use super::counts::RequestCounts;
 use super::workloads::{CostWorkload, SCHEMA};
@@ -29,6 +29,7 @@ pub(super) struct CountedNodes {
     clock: SlowClock,
     /// The least timestamp that no request has had.
     next_micros: i64,
+    contexts: Contexts,
 }
 
 impl CountedNodes {
@@ -38,7 +39,8 @@ impl CountedNodes {
         cluster.execute(SCHEMA)?;
         (1..=NODES).try_for_each(|node| cluster.stop_node(node, Signal::TERM))?;
 
-        let mut nodes = CountedNodes { clock: SlowClock::new(&cluster.dir)?, cluster, next_micros: 0 };
+        let clock = SlowClock::new(&cluster.dir)?;
+        let mut nodes = CountedNodes { clock, cluster, next_micros: 0, contexts: Contexts::new() };
         let CountedNodes { cluster, clock, .. } = &mut nodes;
         fs::create_dir(cluster.dir.join("counts"))?;
         for node in 1..=NODES {
@@ -82,7 +84,9 @@ impl CountedNodes {
     fn run_round(&mut self, workload: &CostWorkload, client: &mut BurstClient<'_>) -> Result<()> {
         let first_micros = self.next_micros.max(self.clock.wall_micros());
         self.next_micros = first_micros + workload.requests as i64;
-        client.run_round(first_micros).with_context(|| format!("the workload {} failed", workload.name))?;
+        client
+            .run_round(first_micros, &mut self.contexts)
+            .with_context(|| format!("the workload {} failed", workload.name))?;
 
         let (pids, mut idle_samples) = (self.cluster.pids(), 0);
         wait_until("the nodes are idle", || {

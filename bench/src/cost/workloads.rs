@@ -32,6 +32,19 @@ pub(super) enum Marker {
     Row,
     /// A value of 100 bytes.
     Value,
+    /// The context in the last response for the same [`Marker::Key`].
+    LastContext,
+}
+
+/// The protocol in which a workload is sent.
+#[derive(Clone, Copy)]
+pub(super) enum Port {
+    /// As a prepared statement.
+    Native,
+    /// With a literal for each marker.
+    Text,
+    /// The statement is a whole request, with the bare value for each marker.
+    Http,
 }
 
 /// The result that a request must have.
@@ -52,7 +65,7 @@ pub(super) struct CostWorkload {
     /// Numbers of requests in a round, and in one write.
     pub requests: usize,
     pub burst: usize,
-    /// Name of the workload that writes the rows which this one reads.
+    /// Name of the workload that writes the rows which this one reads, or whose contexts it uses.
     pub filled_by: Option<&'static str>,
 }
 
@@ -69,14 +82,18 @@ impl CostWorkload {
         })
     }
 
-    /// Returns whether the statement is sent in the text protocol, with literals. Otherwise it is prepared.
-    pub(super) fn is_text(&self) -> bool {
-        self.name.starts_with("text-")
+    /// Returns the protocol, which the start of the name gives.
+    pub(super) fn port(&self) -> Port {
+        match self.name.split('-').next() {
+            Some("text") => Port::Text,
+            Some("http") => Port::Http,
+            _ => Port::Native,
+        }
     }
 }
 
 fn in_bursts(name: &str) -> Option<CostWorkload> {
-    use Marker::{Key, NewKey, Partition, Row, Value};
+    use Marker::{Key, LastContext, NewKey, Partition, Row, Value};
     let write = |statement, markers, requests| CostWorkload {
         name: name.to_owned(),
         statement,
@@ -90,6 +107,10 @@ fn in_bursts(name: &str) -> Option<CostWorkload> {
         expected: Expected::Rows(1),
         filled_by: Some(filled_by),
         ..write(statement, &[Key], 320)
+    };
+    let update = |statement, markers, filled_by| CostWorkload {
+        filled_by: Some(filled_by),
+        ..write(statement, markers, 320)
     };
 
     Some(match name {
@@ -109,6 +130,23 @@ fn in_bursts(name: &str) -> Option<CostWorkload> {
         },
         "text-put" => write("INSERT INTO b.s (k, v) VALUES (?, ?)", &[Key, Value], 320),
         "text-get" => get("SELECT v FROM b.s WHERE k = ?", "text-put"),
+        "text-put-context" => update(
+            "INSERT INTO b.s (k, v) VALUES (?, ?) USING CONTEXT ?",
+            &[Key, Value, LastContext],
+            "text-put",
+        ),
+        "text-get-context" => get("SELECT v, CONTEXT(v) FROM b.s WHERE k = ?", "text-put"),
+        "http-put" => write(
+            "PUT /v1/b/s/? HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\r\n?",
+            &[Key, Value],
+            320,
+        ),
+        "http-put-context" => update(
+            "PUT /v1/b/s/? HTTP/1.1\r\nHost: localhost\r\nDunlin-Context: ?\r\nContent-Length: 100\r\n\r\n?",
+            &[Key, LastContext, Value],
+            "text-put",
+        ),
+        "http-get" => get("GET /v1/b/s/? HTTP/1.1\r\nHost: localhost\r\n\r\n", "text-put"),
         _ => return None,
     })
 }
