@@ -7,8 +7,24 @@ const BURST: usize = 16;
 /// Number of rows in a partition of the table `b.p`, and in a slice.
 pub(super) const PARTITION_ROWS: usize = 100;
 /// Names of the workloads whose counts are saved in the repository.
-pub(super) const SAVED: [&str; 10] =
-    ["put", "get", "append", "slice", "count", "insert-if", "text-put", "text-get", "put-1", "get-1"];
+pub(super) const SAVED: [&str; 16] = [
+    "put",
+    "get",
+    "append",
+    "slice",
+    "count",
+    "insert-if",
+    "text-put",
+    "text-get",
+    "put-1",
+    "get-1",
+    "text-put-1",
+    "http-put-1",
+    "text-put-context-1",
+    "http-put-context-1",
+    "text-get-context-1",
+    "http-get-1",
+];
 
 /// Creates the tables. Only Paxos waits for an fsync, and no read asks a further replica.
 pub(super) const SCHEMA: &str = "
