@@ -7,6 +7,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use xtask::process::{Background, RunCommand, command, free_subnet, signal, wait_until};
@@ -83,6 +84,11 @@ impl BenchCluster {
     /// Returns the addresses of nodes 1 to `last` as a value for `--host`.
     pub(crate) fn hosts(&self, last: usize) -> String {
         (1..=last).map(|node| self.ip(node)).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns the addresses of the running nodes' HTTP ports.
+    pub(crate) fn http_addresses(&self) -> Result<Vec<SocketAddr>> {
+        self.pids.keys().map(|&node| Ok(SocketAddr::new(self.ip(node).parse()?, 9040))).collect()
     }
 
     /// Returns the directory with a node's `dunlin.toml`, `log` and `data`.

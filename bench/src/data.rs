@@ -1,4 +1,4 @@
-//! Test data for `COPY FROM`.
+//! Random values, and files of them for `COPY FROM`.
 
 use anyhow::Result;
 use std::fs::File;
@@ -9,10 +9,16 @@ use std::path::Path;
 pub(crate) const POOL_BYTES: usize = 4 << 20;
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
+/// Returns bytes that do not compress.
+pub(crate) fn random_bytes(count: usize) -> Result<Vec<u8>> {
+    let mut bytes = vec![0; count];
+    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
 /// Returns random text that needs no quotes in CSV and no escapes in CQL.
 pub(crate) fn random_text(bytes: usize) -> Result<Vec<u8>> {
-    let mut text = vec![0; bytes];
-    File::open("/dev/urandom")?.read_exact(&mut text)?;
+    let mut text = random_bytes(bytes)?;
     for byte in &mut text {
         *byte = ALPHABET[usize::from(*byte) % ALPHABET.len()];
     }

@@ -7,23 +7,27 @@ mod cgroup;
 mod chart;
 mod cluster;
 mod compare;
+mod comparison;
 mod connection;
 mod cost;
 mod data;
 mod data_centers;
 mod database;
 mod failures;
+mod features;
 mod frames;
+mod generator;
 mod hostile;
-mod http;
 mod link;
 mod load;
 mod native_load;
+mod overview;
 mod profile;
 mod report;
 mod size;
 mod stages;
 mod stats;
+mod stores;
 mod system;
 mod training;
 
@@ -40,8 +44,8 @@ enum Benchmark {
     Report(report::ReportBench),
     Cassandra(cassandra::CassandraBench),
     Compare(compare::CompareBench),
-    Http(http::HttpBench),
-    Features(http::features::FeaturesBench),
+    Stores(stores::StoresBench),
+    Features(features::FeaturesBench),
     Failures(failures::FailuresBench),
     Size(size::SizeBench),
     Hostile(hostile::HostileBench),
@@ -70,9 +74,9 @@ fn run(benchmark: &Benchmark) -> Result<()> {
     println!("Machine: {}.\n", system::machine());
     in_temp_dir(|work| match benchmark {
         Benchmark::Report(bench) => bench.run(work),
-        Benchmark::Cassandra(bench) => bench.run(work),
+        Benchmark::Cassandra(bench) => bench.run(work)?.map_or(Ok(()), overview::update),
         Benchmark::Compare(bench) => bench.run(work),
-        Benchmark::Http(bench) => bench.run(work),
+        Benchmark::Stores(bench) => bench.run(work)?.map_or(Ok(()), overview::update),
         Benchmark::Features(bench) => bench.run(work),
         Benchmark::Failures(bench) => bench.run(work),
         Benchmark::Size(bench) => bench.run(work),

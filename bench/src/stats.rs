@@ -82,6 +82,16 @@ pub(crate) fn thousands(value: f64) -> String {
     text
 }
 
+/// Formats a number, with decimals only if it is small, or NaN as a dash.
+pub(crate) fn figure(value: f64) -> String {
+    match value {
+        _ if value.is_nan() => "–".to_owned(),
+        _ if value >= 100.0 || value.fract() == 0.0 => thousands(value),
+        10.0.. => format!("{value:.1}"),
+        _ => format!("{value:.2}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

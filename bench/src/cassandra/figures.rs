@@ -3,7 +3,7 @@
 use super::method::BenchStage;
 use super::results::{DatabaseResults, PacedResults, SavedRun, WorkloadResults};
 use super::workloads::BenchWorkload;
-use crate::stats::{Measurements, thousands};
+use crate::stats::{Measurements, figure};
 use anyhow::Result;
 
 const NAMES: [&str; 2] = ["Dunlin", "Cassandra"];
@@ -194,14 +194,4 @@ pub(super) fn paced_latency(results: &PacedResults, milliseconds: &Measurements)
 /// Joins the cells of a row of a Markdown table.
 pub(super) fn cells(values: impl Iterator<Item = String>) -> String {
     values.collect::<Vec<_>>().join(" | ")
-}
-
-/// Formats a number, with decimals only if it is small, or NaN as a dash.
-pub(super) fn figure(value: f64) -> String {
-    match value {
-        _ if value.is_nan() => "–".to_owned(),
-        _ if value >= 100.0 || value.fract() == 0.0 => thousands(value),
-        10.0.. => format!("{value:.1}"),
-        _ => format!("{value:.2}"),
-    }
 }

@@ -10,6 +10,8 @@ mod summary;
 mod tables;
 mod workloads;
 
+pub(crate) use pages::published_summary;
+
 use crate::cluster::BenchCluster;
 use crate::load::unix_ms;
 use crate::native_load::NativeLoad;
@@ -52,8 +54,8 @@ pub struct CassandraBench {
 }
 
 impl CassandraBench {
-    /// Runs the benchmark and writes the documents.
-    pub(crate) fn run(&self, work: &Path) -> Result<()> {
+    /// Runs the benchmark. Returns the directory whose `docs` it has updated, if any.
+    pub(crate) fn run(&self, work: &Path) -> Result<Option<PathBuf>> {
         let mut run = match self.resume.as_ref().or(self.render.as_ref()) {
             Some(file) => SavedRun::load(file)?,
             None => {
@@ -74,7 +76,7 @@ impl CassandraBench {
         for (path, text) in files(&run)?.unwrap_or_default() {
             fs::write(path, text)?;
         }
-        Ok(())
+        Ok(directory)
     }
 
     fn short_commit(&self) -> Result<String> {

@@ -1,12 +1,12 @@
 //! The tables of the comparison in `docs/reference/benchmarks.md`.
 
 use super::figures::{
-    FigureRows, StageFigures, cells, describe_build, describe_losses, describe_warm_up, figure, paced_latency,
+    FigureRows, StageFigures, cells, describe_build, describe_losses, describe_warm_up, paced_latency,
 };
 use super::method::{BenchStage, PACED};
 use super::results::{SavedRun, WorkloadResults};
 use super::workloads::{BenchWorkload, CLIENTS};
-use crate::stats::{table_header, thousands};
+use crate::stats::{figure, table_header, thousands};
 use anyhow::Result;
 use std::fmt::Write;
 

@@ -3,6 +3,7 @@
 use super::figures::StageFigures;
 use super::results::SavedRun;
 use super::{output, summary};
+use crate::comparison::RunSummary;
 use crate::report::page_with_report;
 use anyhow::Result;
 use std::fmt::Write;
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// The copy of the results in `docs`, from which the pages can be written again.
 const RESULTS_FILE: &str = "benchmarks-cassandra.json";
 
-/// Returns the path and new content of each file below `root`, which has `README.md` and `docs`.
+/// Returns the path and new content of each file below `root`, which has `docs`.
 pub(super) fn render(root: &Path, run: &SavedRun) -> Result<Vec<(PathBuf, String)>> {
     let (docs, stages) = (root.join("docs"), StageFigures::of_run(run)?);
     let mut files = vec![(docs.join(RESULTS_FILE), run.to_json()?)];
@@ -21,14 +22,15 @@ pub(super) fn render(root: &Path, run: &SavedRun) -> Result<Vec<(PathBuf, String
         writeln!(links, "\n![{}](../{path})", chart.title)?;
     }
     writeln!(links, "\nThe figures of every round are in [`{RESULTS_FILE}`](../{RESULTS_FILE}).")?;
-    let sections = [
-        (docs.join("reference/benchmarks.md"), output::markdown(run, &stages, &links)?),
-        (root.join("README.md"), summary::markdown(run, &stages)?),
-    ];
-    for (path, section) in sections {
-        files.push(page_with_report(path, "cassandra", &section)?);
-    }
+    let section = output::markdown(run, &stages, &links)?;
+    files.push(page_with_report(docs.join("reference/benchmarks.md"), "cassandra", &section)?);
     Ok(files)
+}
+
+/// Returns the summary of the results that were published below `root`.
+pub(crate) fn published_summary(root: &Path) -> Result<RunSummary> {
+    let run = SavedRun::load(&root.join("docs").join(RESULTS_FILE))?;
+    Ok(summary::of_run(&run, &StageFigures::of_run(&run)?))
 }
 
 #[cfg(test)]
@@ -84,16 +86,16 @@ mod tests {
             }
         }
 
-        let files = render(root(), &SavedRun::load(&file).unwrap()).unwrap();
-        let text = |name: &str| &files.iter().find(|(path, _)| path.ends_with(name)).unwrap().1;
-        let (readme, page) = (text("README.md"), text("benchmarks.md"));
-        for expected in [
-            "| puts/s, 96 clients | 600 | 300 | 800 | 400 |",
-            "more requests per second in put with an index without fsync (300 against 200).",
-            "a factor of 1.5.",
-            "Dunlin was the profile-guided build",
-            "**This run is incomplete.**",
-        ] {
+        let run = SavedRun::load(&file).unwrap();
+        let files = render(root(), &run).unwrap();
+        let page = &files.iter().find(|(path, _)| path.ends_with("benchmarks.md")).unwrap().1;
+        let RunSummary { comparisons, note: readme } =
+            summary::of_run(&run, &StageFigures::of_run(&run).unwrap());
+        assert_eq!(comparisons[0].ratio("put"), 2.0);
+        assert_eq!(comparisons[1].losses(), ["put with an index"]);
+        for expected in
+            ["a factor of 1.5.", "Dunlin was the profile-guided build", "**This run is incomplete.**"]
+        {
             assert!(readme.contains(expected), "{expected} is not in {readme}");
         }
         for expected in [

@@ -1,18 +1,14 @@
-//! The main figures of all stages side by side: the README's table, and the charts.
+//! The main figures of all stages side by side: the README's part, and the charts.
 
-use super::figures::{FigureRows, StageFigures, cells, describe_build, figure, warm_up_warning};
+use super::figures::{FigureRows, StageFigures, describe_build, warm_up_warning};
 use super::method::{BenchStage, MAIN, PACED};
 use super::results::{SavedRun, WorkloadResults};
 use super::workloads::CLIENTS;
 use crate::chart::BarChart;
-use crate::stats::table_header;
-use anyhow::Result;
-use std::fmt::Write;
+use crate::comparison::{Comparison, RunSummary};
+use crate::stats::figure;
 
 const COLUMNS: [&str; 4] = ["Dunlin, fsync", "Cassandra, fsync", "Dunlin, no fsync", "Cassandra, no fsync"];
-
-/// Number of the [`shown`] workloads that the README has.
-const README_RATES: usize = 2;
 
 /// Returns the names and labels of the workloads whose rates are shown.
 fn shown() -> [(&'static str, String); 7] {
@@ -83,57 +79,37 @@ pub(super) fn charts(stages: &[StageFigures]) -> Vec<(String, BarChart<'static>)
     files
 }
 
-/// Returns the README's section: the setup, a short table, and the workloads in which Cassandra has the higher rate.
-pub(super) fn markdown(run: &SavedRun, stages: &[StageFigures]) -> Result<String> {
-    let mut text = setup(run, stages);
-    writeln!(text, "\n{}", table_header(&format!("measurement | {}", COLUMNS.join(" | "))))?;
-    for (label, values) in rates(stages).into_iter().take(README_RATES) {
-        writeln!(text, "| {label} | {} |", cells(values.into_iter().map(figure)))?;
-    }
+/// Returns the ratios of the rates in each stage, and a note with the setup, the memory and the time of a restart.
+pub(super) fn of_run(run: &SavedRun, stages: &[StageFigures]) -> RunSummary {
+    let SavedRun { machine, cassandra_version, .. } = run;
+    let compare = |figures: &StageFigures| {
+        let setup = if figures.stage.is_durable() { "" } else { ", both without fsync" };
+        let rates = figures.rows(|_| true, |results| results.rate.median()).into_iter();
+        Comparison {
+            store: format!("Cassandra {cassandra_version}{setup}"),
+            ratios: rates.filter_map(|(label, rates)| Some((label, rates[0] / rates.get(1)?))).collect(),
+        }
+    };
     let last_row = |rows: fn(&StageFigures) -> FigureRows| {
         let values = by_column(stages, f64::NAN, |figures| Some(rows(figures).pop()?.1));
-        cells(values.into_iter().map(figure))
+        [values[0], values[1]].map(figure)
     };
-    writeln!(text, "| memory of a node afterwards (MiB) | {} |", last_row(StageFigures::memory))?;
-    writeln!(text, "| restart of a node (s) | {} |", last_row(StageFigures::start_up))?;
+    let [memory, other_memory] = last_row(StageFigures::memory);
+    let [restart, other_restart] = last_row(StageFigures::start_up);
 
-    let mut lost = Vec::new();
-    for figures in stages {
-        for (label, rates) in figures.rows(|_| true, |results| results.rate.median()) {
-            if let [dunlin, cassandra] = rates[..]
-                && dunlin < cassandra
-            {
-                lost.push(format!(
-                    "{label} {} ({} against {})",
-                    figures.stage.label(),
-                    figure(cassandra),
-                    figure(dunlin)
-                ));
-            }
-        }
-    }
-    if !lost.is_empty() {
-        writeln!(text, "\nCassandra serves more requests per second in {}.", lost.join(", and in\n"))?;
-    }
-    Ok(text)
-}
-
-fn setup(run: &SavedRun, stages: &[StageFigures]) -> String {
-    let SavedRun { machine, cassandra_version, .. } = run;
     let all = shown().into_iter().flat_map(|(name, _)| workload_columns(stages, name));
     let spread = all.map(|results| results.rate.max() / results.rate.min()).fold(1.0, f64::max);
-    let mut text = format!(
-        "`cargo xtask bench cassandra` ran three nodes of Dunlin and of Cassandra {cassandra_version} at QUORUM, on a machine with\n\
-         {machine}.\n\
-         The table has the medians of rounds that differ by up to a factor of {spread:.1}. Dunlin fsyncs by default, and Cassandra does not.\n{}",
+    let mut note = format!(
+        "Beside Cassandra, {CLIENTS} clients use a driver, on {machine}; rounds differ by up to a factor of {spread:.1}.\n\
+         A node then takes {memory} MiB against Cassandra's {other_memory}, and restarts in {restart} s against {other_restart}.\n{}",
         describe_build(run),
     );
 
     let shares =
         stages.iter().map(|figures| figures.compiler_share(|workload| MAIN.contains(&workload.name)));
-    text += warm_up_warning(shares.fold(f64::NAN, f64::max));
+    note += warm_up_warning(shares.fold(f64::NAN, f64::max));
     if stages.iter().flat_map(|figures| &figures.results).any(|results| !results.is_complete) {
-        text += "**This run is incomplete.**\n";
+        note += "**This run is incomplete.**\n";
     }
-    text
+    RunSummary { comparisons: stages.iter().map(compare).collect(), note }
 }

@@ -1,18 +1,16 @@
 //! Documents, counters and statements over HTTP, each beside the request that a client could send instead.
 
-use super::NODES;
-use super::generator::Generator;
-use super::protocols::{Exchange, Protocol};
 use crate::cluster::BenchCluster;
 use crate::data::random_text;
+use crate::generator::{Exchange, Generator};
 use crate::stats::{Measurements, table_header, thousands};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Map, Value, json};
-use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 use xtask::build;
 
+const NODES: usize = 3;
 const CONNECTIONS: usize = 64;
 const KEYS: usize = 50 * CONNECTIONS;
 /// A document has this many members. Each takes 50 bytes of its JSON.
@@ -27,7 +25,7 @@ pub struct FeaturesBench {
     /// Number of rounds, after one for warming up
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
-    /// Duration of each measurement, unless using each key once takes longer
+    /// Duration of each measurement
     #[arg(long, default_value_t = 2)]
     seconds: u64,
 }
@@ -50,21 +48,21 @@ impl FeaturesBench {
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
         let cluster = BenchCluster::start(&build::release()?, work, NODES)?;
         cluster.execute("CREATE TABLE paxos_counts (key text PRIMARY KEY, value counter)")?;
-        let address = |node| Ok(SocketAddr::new(cluster.ip(node).parse()?, 9040));
-        let addresses = (1..=NODES).map(address).collect::<Result<Vec<_>>>()?;
-        let mut generator = Generator::connect(Protocol::Http, &addresses, CONNECTIONS)?;
+        let mut generator = Generator::connect(&cluster.http_addresses()?, CONNECTIONS)?;
 
         let text = String::from_utf8(random_text(KEYS + MEMBERS * MEMBER_VALUE_BYTES)?)?;
         let (preparations, mut pairs) = workloads(&text);
         for TimedRequests { name, exchanges, .. } in &preparations {
-            generator.run(exchanges, Duration::ZERO).context(*name)?;
+            generator.run_once(exchanges).context(*name)?;
         }
         for round in 0..=usize::from(self.rounds) {
             for (pair, turn) in (0..pairs.len()).flat_map(|pair| [(pair, 0), (pair, 1)]) {
                 let TimedRequests { name, exchanges, rate } = &mut pairs[pair][(round + turn) % 2];
-                let load = generator.run(exchanges, Duration::from_secs(self.seconds)).context(*name)?;
+                let load =
+                    generator.run(exchanges, Duration::from_secs(self.seconds), usize::MAX).context(*name)?;
+                ensure!(load.failed == 0, "{name} failed: {}", load.last_failure);
                 if round > 0 {
-                    rate.push(load.latencies_ms.0.len() as f64 / load.seconds);
+                    rate.push(load.rate);
                 }
             }
         }
@@ -82,6 +80,7 @@ impl FeaturesBench {
 /// Returns the requests that create the keys, and the pairs to compare. All values are parts of `text`.
 fn workloads(text: &str) -> ([TimedRequests; 2], [[TimedRequests; 2]; 3]) {
     let path = |table: &str, key: usize| format!("/v1/dunlin/{table}/key{key:09}");
+    let write = |method, path: &str, body: &str| Exchange::http_write(method, path, body.as_bytes());
     let member = |key: usize, at: usize| {
         (format!("member{at:02}"), json!(text[key + at * MEMBER_VALUE_BYTES..][..MEMBER_VALUE_BYTES]))
     };
@@ -92,37 +91,27 @@ fn workloads(text: &str) -> ([TimedRequests; 2], [[TimedRequests; 2]; 3]) {
         let body =
             json!({"statement": "SELECT value FROM kv WHERE key = ?", "values": [format!("key{key:09}")]});
         let end = format!(r#""{}"}}],"page":null,"context":null,"applied":true}}"#, value(key));
-        Exchange::read("POST", "/v1/statement", &body.to_string(), end + "\n")
+        Exchange::http_read("POST", "/v1/statement", body.to_string().as_bytes(), (end + "\n").as_bytes())
     };
 
     let preparations = [
-        TimedRequests::new("put of a document", |key| {
-            Exchange::write("PUT", &path("docs", key), &document(key))
-        }),
-        TimedRequests::new("put of a value", |key| Exchange::write("PUT", &path("kv", key), value(key))),
+        TimedRequests::new("put of a document", |key| write("PUT", &path("docs", key), &document(key))),
+        TimedRequests::new("put of a value", |key| write("PUT", &path("kv", key), value(key))),
     ];
     let pairs = [
         [
             TimedRequests::new("patch of one member of 1 kB", |key| {
-                Exchange::write("PATCH", &path("docs", key), &patch(key))
+                write("PATCH", &path("docs", key), &patch(key))
             }),
-            TimedRequests::new("put of 1 kB", |key| {
-                Exchange::write("PUT", &path("kv", KEYS + key), &document(key))
-            }),
+            TimedRequests::new("put of 1 kB", |key| write("PUT", &path("kv", KEYS + key), &document(key))),
         ],
         [
-            TimedRequests::new("increment in `counts`", |key| {
-                Exchange::write("PATCH", &path("counts", key), "1")
-            }),
-            TimedRequests::new("increment by Paxos", |key| {
-                Exchange::write("PATCH", &path("paxos_counts", key), "1")
-            }),
+            TimedRequests::new("increment in `counts`", |key| write("PATCH", &path("counts", key), "1")),
+            TimedRequests::new("increment by Paxos", |key| write("PATCH", &path("paxos_counts", key), "1")),
         ],
         [
             TimedRequests::new("`SELECT` by key", select),
-            TimedRequests::new("get", |key| {
-                Exchange::read("GET", &path("kv", key), "", format!("\n{}", value(key)))
-            }),
+            TimedRequests::new("get", |key| Exchange::http_get(&path("kv", key), value(key).as_bytes())),
         ],
     ];
     (preparations, pairs)
