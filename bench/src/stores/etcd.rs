@@ -1,6 +1,6 @@
 //! Three members of etcd, over gRPC.
 
-use super::store::{Route, SERVERS, Store, StoreWorkload};
+use super::store::{Route, SERVERS, Store, StoreWorkload, ValueSize};
 use crate::frames::with_length;
 use crate::generator::{Exchange, Framing};
 use anyhow::{Context, Result, ensure};
@@ -12,8 +12,11 @@ use xtask::process::{Background, RunCommand, command, free_subnet, wait_until};
 /// 8 GiB, because etcd keeps every value that is overwritten.
 const OPTIONS: &str =
     "--election-timeout 5000 --logger zap --log-level error --quota-backend-bytes 8589934592";
-/// Go's garbage collector lets the heap grow by this percentage instead of 100, which makes etcd faster.
-const HEAP_GROWTH_PERCENT: &str = "400";
+/// Go's garbage collector lets the heap grow by this percentage. More than the default of 100 makes etcd faster with
+/// small values, and slower with large ones.
+const HEAP_GROWTH_PERCENT_SMALL: &str = "400";
+const HEAP_GROWTH_PERCENT_LARGE: &str = "100";
+const SMALL_BYTES_MAX: usize = 1000;
 
 /// Numbers of fields in etcd's messages: the key in both requests, and the value in `PutRequest` and in `KeyValue`.
 const KEY_FIELD: u8 = 1;
@@ -28,8 +31,10 @@ struct EtcdCluster {
     members: Vec<Background>,
 }
 
-/// Starts the members with their files in `work`, and returns when they have a leader.
-pub(super) fn start(work: &Path) -> Result<Box<dyn Store>> {
+/// Starts the members for values of `size`, with their files in `work`, and returns when they have a leader.
+pub(super) fn start(work: &Path, size: ValueSize) -> Result<Box<dyn Store>> {
+    let heap_growth =
+        if size.bytes <= SMALL_BYTES_MAX { HEAP_GROWTH_PERCENT_SMALL } else { HEAP_GROWTH_PERCENT_LARGE };
     let subnet = free_subnet()?;
     let peer_url = |member| format!("http://{subnet}.{member}:2380");
     let peers =
@@ -44,7 +49,7 @@ pub(super) fn start(work: &Path) -> Result<Box<dyn Store>> {
              --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
         );
         let mut etcd = command("etcd", &args);
-        etcd.current_dir(work).env("GOGC", HEAP_GROWTH_PERCENT);
+        etcd.current_dir(work).env("GOGC", heap_growth);
         cluster.members.push(Background::spawn(&mut etcd, &work.join(format!("e{member}.log")))?);
         cluster.addresses.push(address.parse()?);
     }

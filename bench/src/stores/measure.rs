@@ -1,7 +1,7 @@
 //! One store's turn in a round.
 
 use super::results::{RouteResults, StoreResults};
-use super::store::{Route, SIZES, Store, StoreWorkload};
+use super::store::{Route, Store, StoreWorkload, ValueSize};
 use crate::data::random_bytes;
 use crate::generator::{Exchange, Generator};
 use crate::system::{cpu_time, has_busy_thread};
@@ -15,26 +15,29 @@ const SAMPLE_SECONDS: f64 = 0.02;
 /// Number of samples after which a measurement begins although the servers are busy.
 const SAMPLES_MAX: usize = 250;
 
-/// Measures every workload by every route on new servers, for up to `duration` each, and adds to `results`.
-pub(super) fn all_workloads(store: &dyn Store, duration: Duration, results: &mut StoreResults) -> Result<()> {
-    for size in SIZES {
-        let values = random_bytes(size.keys * size.bytes)?;
-        let exchanges = |route: &Route| {
-            let encode = |(key, value)| (route.encode)(&format!("key{:07}-{key:04}", size.bytes), value);
-            Vec::from_iter(values.chunks(size.bytes).enumerate().map(encode))
-        };
+/// Measures the workloads of one size by every route on new servers, for up to `duration` each, and adds to `results`.
+pub(super) fn all_workloads(
+    store: &dyn Store,
+    size: ValueSize,
+    duration: Duration,
+    results: &mut StoreResults,
+) -> Result<()> {
+    let values = random_bytes(size.keys * size.bytes)?;
+    let exchanges = |route: &Route| {
+        let encode = |(key, value)| (route.encode)(&format!("key{:07}-{key:04}", size.bytes), value);
+        Vec::from_iter(values.chunks(size.bytes).enumerate().map(encode))
+    };
 
-        let route = &store.routes(StoreWorkload { is_put: true, size, clients: size.fill_clients })?[0];
-        let mut generator = Generator::connect(&route.addresses, size.fill_clients)?;
-        generator.run_once(&exchanges(route)).context("cannot create the keys")?;
+    let route = &store.routes(StoreWorkload { is_put: true, size, clients: size.fill_clients })?[0];
+    let mut generator = Generator::connect(&route.addresses, size.fill_clients)?;
+    generator.run_once(&exchanges(route)).context("cannot create the keys")?;
 
-        for workload in StoreWorkload::of_size(size) {
-            let label = workload.label();
-            for route in store.routes(workload)? {
-                let results = results.route_mut(&label, route.name);
-                measure(&store.pids(), workload, &route, &exchanges(&route), duration, results)
-                    .with_context(|| format!("{label}, by {}", route.name))?;
-            }
+    for workload in StoreWorkload::of_size(size) {
+        let label = workload.label();
+        for route in store.routes(workload)? {
+            let results = results.route_mut(&label, route.name);
+            measure(&store.pids(), workload, &route, &exchanges(&route), duration, results)
+                .with_context(|| format!("{label}, by {}", route.name))?;
         }
     }
     Ok(())

@@ -16,7 +16,7 @@ use results::{StoreResults, StoresRun};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use store::Store;
+use store::{SIZES, Store, ValueSize};
 use xtask::build;
 use xtask::process::{absolute, require};
 
@@ -85,18 +85,20 @@ impl StoresBench {
         self.files(&run)?;
 
         let (bin, directory) = (build::release()?, work.join("servers"));
-        let starts: [&dyn Fn(&Path) -> Result<Box<dyn Store>>; 3] =
-            [&|directory| dunlin::start(&bin, directory), &valkey::start, &etcd::start];
-        for round in 1..=self.rounds {
+        let starts: [&dyn Fn(ValueSize) -> Result<Box<dyn Store>>; 3] =
+            [&|_| dunlin::start(&bin, &directory), &|_| valkey::start(&directory), &|size| {
+                etcd::start(&directory, size)
+            }];
+        for (round, size) in (1..=self.rounds).flat_map(|round| SIZES.map(|size| (round, size))) {
             let mut turns = Vec::from_iter(starts.iter().zip(&mut run.stores));
             if round % 2 == 0 {
                 turns.reverse();
             }
             for (start, results) in turns {
-                eprintln!("round {round} of {}: {}", self.rounds, results.name);
+                eprintln!("round {round} of {}: {}, {} bytes", self.rounds, results.name, size.bytes);
                 fs::create_dir(&directory)?;
-                start(&directory)
-                    .and_then(|store| measure::all_workloads(&*store, self.seconds, results))
+                start(size)
+                    .and_then(|store| measure::all_workloads(&*store, size, self.seconds, results))
                     .with_context(|| results.name.clone())?;
                 fs::remove_dir_all(&directory)?;
             }
