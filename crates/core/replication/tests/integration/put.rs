@@ -264,7 +264,7 @@ fn surviving_siblings_are_not_resent() {
             assert!(copies[0] == copies[1] && copies[1] == copies[2], "replicas differ after write {n}");
             let Some(Record::Siblings(set)) = &copies[0] else { panic!("the replica has no sibling set") };
             assert_eq!(set.values().len(), n + 1);
-            assert!(set.seen().intervals().len() <= 32, "the number of intervals must stay bounded");
+            assert_eq!(set.seen().intervals(), []);
         }
         let sent: Vec<usize> = std::mem::take(&mut *cluster.net.calls.lock().unwrap())
             .into_iter()
@@ -274,8 +274,7 @@ fn surviving_siblings_are_not_resent() {
             })
             .collect();
         assert_eq!(sent.len(), 80);
-        let whole = sent.iter().filter(|bytes| **bytes > 150_000).count();
-        assert_eq!(whole, 2, "the full record is sent once per remote replica, to compact the dots");
+        assert!(sent.iter().all(|bytes| *bytes < 101_000), "{sent:?}");
         assert_eq!(core.node.large_siblings.all().len(), 1, "the key is tracked as a large sibling set");
         cluster.put(0, cluster.write(&key, "all in one", Consistency::Quorum)).await.unwrap();
         assert_eq!(cluster.values(1, &key, Consistency::All).await, ["all in one"]);

@@ -21,11 +21,6 @@ use dunlin_types::{
 };
 use std::borrow::Cow;
 
-/// Maximum number of intervals of one actor that a record lists outside its version vector. At this limit the
-/// actor's next write is sent together with the key's other siblings, which folds them into one version
-/// vector entry.
-const DETACHED_INTERVALS_MAX: usize = 32;
-
 /// One row of a write that has got its dot and time.
 #[derive(Clone, Copy)]
 pub(super) struct RowVersion<'a> {
@@ -157,10 +152,7 @@ impl Versioner<'_> {
             && match author {
                 // A detached write cannot close earlier incarnations, because it omits their surviving siblings.
                 Author::Replica { detach_threshold_bytes, .. } => {
-                    let intervals =
-                        prior.set.seen().intervals().iter().filter(|other| other.actor == dot.actor);
                     surviving.is_some_and(|bytes| bytes >= detach_threshold_bytes)
-                        && intervals.count() < DETACHED_INTERVALS_MAX
                 }
                 Author::NonReplica | Author::Batch => true,
                 Author::Paxos { .. } | Author::Load { .. } => false,

@@ -258,6 +258,20 @@ fn single_commit_writes_one_block() {
 }
 
 #[test]
+fn long_frames_are_written_only_once() {
+    for (record_bytes, is_preallocated) in [(100_000, true), (1_000_000, false)] {
+        let options = LogOptions { segment_bytes: 16 << 20, ..tiny() };
+        let (log, _) = open_with(&shared(&disk()), options, Threads::default()).expect("open");
+        for _ in 0..5_000_000 / record_bytes {
+            log.append(TableId(1), Token(1), b"k", &vec![1; record_bytes]).expect("append");
+            log.commit().expect("commit");
+        }
+        assert_eq!(log.needs_spare_segment(), is_preallocated);
+        assert_eq!(log.statistics().bytes_written > 5_010_000, is_preallocated);
+    }
+}
+
+#[test]
 fn spare_files_are_prepared_and_reused() {
     let fs = disk();
     let (log, _) = open(&fs).expect("open");
