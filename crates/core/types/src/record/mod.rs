@@ -29,5 +29,5 @@ pub use encoded::{RecordBytes, RecordPage, ScannedRecord};
 pub use paxos_changes::{PartitionChanges, Receipt, ReceiptOutcome};
 pub use paxos_state::{PaxosRecord, RawChanges, acceptor_state};
 pub use range_tombstones::RangeTombstones;
-pub use siblings::{DOCUMENT_OBJECT, IncrementError, RemainingCells, SiblingSet, own_row};
+pub use siblings::{ChangeError, DOCUMENT_OBJECT, IncrementError, RemainingCells, SiblingSet, own_row};
 pub use value::{Origin, RawValue, RecordValue};

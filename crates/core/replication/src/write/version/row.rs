@@ -14,7 +14,7 @@ use dunlin_peers::message::rows::RowWrite;
 use dunlin_peers::node::large_siblings::SiblingSetSize;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::row::{Row, RowCell};
-use dunlin_types::record::{SiblingSet, own_row};
+use dunlin_types::record::{ChangeError, SiblingSet, own_row};
 use dunlin_types::schema::MARKER;
 use dunlin_types::{
     Actor, ClusterError, Context, Dot, DotInterval, ErrorCode, Generation, Micros, RecordValue,
@@ -186,15 +186,6 @@ impl Versioner<'_> {
     ) -> Result<SiblingSet, Box<ClusterError>> {
         let RowVersion { write, row, author, dot, time } = version;
         let mut set = prior.set.into_owned();
-        if self.table.members_column().is_some()
-            && set
-                .is_array_indexed_by(&version.changes(), time.wall)
-                .map_err(|error| version.corrupt(&error))?
-        {
-            let message = "the write names an element of an array, but an array is one value: write all of it, or put \
-                           an object in its place";
-            return Err(not_applied(ErrorCode::Invalid, message, write.consistency));
-        }
         let (before, read) = (set.data_bytes(), set.seen().clone());
         let excess = self.excess_dead(&set, seen);
         if !excess.is_empty() {
@@ -203,7 +194,12 @@ impl Versioner<'_> {
 
         let has_rival = set
             .change(self.table, seen, (dot, &version.changes()), (time.wall, prior.horizon))
-            .map_err(|error| version.corrupt(&error))?;
+            .map_err(|error| match error {
+            ChangeError::IndexesArray => {
+                not_applied(ErrorCode::Invalid, error.to_string(), write.consistency)
+            }
+            ChangeError::Malformed(error) => version.corrupt(&error),
+        })?;
         let first = if self.has_earlier_writes(version) { 1 } else { dot.counter };
         set.cover(DotInterval { actor: dot.actor, first, last: dot.counter });
         set.note_column(row.last_added_column(self.table));

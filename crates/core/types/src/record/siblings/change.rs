@@ -5,6 +5,7 @@
 
 use super::cell_map::{CellMap, DottedCell, decode};
 use super::format6::{has_inherited, shown_rows};
+use super::objects::{indexes_array, keep_expiries_of_objects};
 use super::set::SiblingSet;
 use crate::codec::DecodeError;
 use crate::record::row::{AsRawCell, RawCell, RawColumn, RawRow, RemovedPaths, Row, RowCell, is_single_cell};
@@ -12,6 +13,20 @@ use crate::record::value::{Origin, RawValue, RecordValue};
 use crate::schema::TableDef;
 use crate::time::{Hlc, Micros};
 use crate::version::{Context, Dot};
+
+/// Reason why a partial write has changed nothing.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ChangeError {
+    /// A write to a document names an index of a member that is an array, without replacing that member.
+    #[error(
+        "the write names an element of an array, but an array is one value: write all of it, or put an object in its \
+         place"
+    )]
+    IndexesArray,
+    /// The changes or the cell map are malformed.
+    #[error(transparent)]
+    Malformed(#[from] DecodeError),
+}
 
 /// Returns whether a cell is the [removal](RemovedPaths) of elements, which is not stored. An element tombstone of a key column
 /// is not: its path is the written form of the column's value.
@@ -60,22 +75,25 @@ impl SiblingSet {
     ///
     /// # Errors
     ///
-    /// Fails if the changes or the cell map are malformed. The set is then unchanged.
+    /// Fails with a [`ChangeError`]. The set is then unchanged.
     pub fn change(
         &mut self,
         table: &TableDef,
         seen: &Context,
         (dot, changes): (Dot, &RecordValue),
         (now, horizon): (Micros, Micros),
-    ) -> Result<bool, DecodeError> {
+    ) -> Result<bool, ChangeError> {
         let mut own = decode_changes(dot, changes)?;
-        let is_adjusted =
-            table.members_column().is_some() && self.keep_expiries_of_objects(&mut own, seen, now)?;
-        let adjusted = is_adjusted.then(|| own.to_value(changes.written, dot.actor.host));
-        let changes = adjusted.as_ref().unwrap_or(changes);
+        let (mut has_rival, mut is_alone, mut is_adjusted) = (false, false, false);
+        self.edit(table, now, &mut own, |cells, own| {
+            if table.members_column().is_some() {
+                if indexes_array(cells, own, now) {
+                    return Err(ChangeError::IndexesArray);
+                }
+                is_adjusted = keep_expiries_of_objects(cells, own, seen, now);
+            }
 
-        let (mut has_rival, mut is_alone) = (false, false);
-        self.edit(table, now, &own, |cells, own| {
+            let own = own.cells();
             let mut removed = RemovedPaths::default();
             let removals = own.iter().filter(|own| is_removal(table, own.as_raw()));
             removed.extend(removals.map(|own| (own.column, &own.path[..])));
@@ -108,7 +126,11 @@ impl SiblingSet {
                 let stored = own.iter().map(RowCell::as_raw).filter(|cell| !is_removal(table, *cell));
                 cells.extend(stored.map(|cell| DottedCell::new(dot, cell)));
             }
+            Ok(())
         })?;
+
+        let adjusted = is_adjusted.then(|| own.to_value(changes.written, dot.actor.host));
+        let changes = adjusted.as_ref().unwrap_or(changes);
 
         // The stamp of a write that has a value without a TTL dates nothing once a later write is in the record.
         self.values
@@ -136,11 +158,12 @@ impl SiblingSet {
         expires: Option<Micros>,
         now: Micros,
     ) -> Result<(), DecodeError> {
-        self.edit(table, now, &Row::default(), |cells, _| {
+        self.edit(table, now, &mut Row::default(), |cells, _| {
             for cell in cells.iter_mut().filter(|cell| cell.cell.value.is_live(now)) {
                 cell.renewal = dot.counter.max(cell.renewal.saturating_add(1));
                 cell.cell.value.expires = expires;
             }
+            Ok::<_, DecodeError>(())
         })?;
         // Invariant R8: a renewal may shorten a life, so its stamp counts as a deletion.
         self.values.retain(|(_, value)| value.data.is_none());
@@ -163,20 +186,20 @@ impl SiblingSet {
     ) -> Result<bool, DecodeError> {
         let is_due = self.values.iter().any(|(dot, value)| !superseded.covers(*dot) && has_inherited(value));
         if is_due {
-            self.edit(table, now, &Row::default(), |_, _| {})?;
+            self.edit(table, now, &mut Row::default(), |_, _| Ok::<_, DecodeError>(()))?;
         }
         Ok(is_due)
     }
 
     /// Moves the cells of all whole rows into the cell map, and leaves their stamps. `edit` may then change the cells, and
-    /// add those of `own`. The cells of dropped columns are removed.
-    fn edit(
+    /// add those of `own`. The cells of dropped columns are removed. After an error, the set is unchanged.
+    fn edit<E: From<DecodeError>>(
         &mut self,
         table: &TableDef,
         now: Micros,
-        own: &Row,
-        edit: impl for<'a> FnOnce(&mut Vec<DottedCell<'a>>, &'a [RowCell]),
-    ) -> Result<(), DecodeError> {
+        own: &mut Row,
+        edit: impl for<'a> FnOnce(&mut Vec<DottedCell<'a>>, &'a mut Row) -> Result<(), E>,
+    ) -> Result<(), E> {
         let has_rows = self.values.iter().any(|(_, value)| value.has_cells());
         let rows = if has_rows { shown_rows(&self.values, now) } else { Vec::new() };
         let mut cells = decode(self.map_bytes())?;
@@ -189,7 +212,7 @@ impl SiblingSet {
             cells.retain(|cell| !table.columns.is_dropped(cell.cell.column));
         }
 
-        edit(&mut cells, own.cells());
+        edit(&mut cells, own)?;
         cells.sort_by(DottedCell::order);
         self.map = CellMap::of(&cells);
         for (_, value) in self.values.iter_mut().filter(|(_, value)| value.has_cells()) {

@@ -22,7 +22,7 @@ mod objects;
 mod set;
 
 pub(super) use cell_map::{MapJoin, join_maps, read_layers};
-pub use change::own_row;
+pub use change::{ChangeError, own_row};
 pub use counters::IncrementError;
 pub use layers::RemainingCells;
 pub use objects::DOCUMENT_OBJECT;

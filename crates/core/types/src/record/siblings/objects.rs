@@ -3,10 +3,8 @@
 //! A patch sets the object around each member, without knowing what is stored there. It must not thereby make an expiring
 //! document permanent, let a permanent one expire, or replace an array whose element its client meant to change.
 
-use super::set::SiblingSet;
-use crate::codec::DecodeError;
-use crate::record::row::{RemovedPaths, Row, RowCell};
-use crate::record::value::{Origin, RecordValue};
+use super::cell_map::DottedCell;
+use crate::record::row::{AsRawCell, RawCell, RemovedPaths, Row, RowCell};
 use crate::time::Micros;
 use crate::version::Context;
 use std::collections::BTreeMap;
@@ -30,64 +28,55 @@ fn removed_by(own: &Row) -> RemovedPaths<'_> {
     removed
 }
 
-impl SiblingSet {
-    /// Returns whether `changes` to a document name an index of a member that is an array, and in no alternative anything
-    /// else, without replacing that member.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the changes or the cell map are malformed.
-    pub fn is_array_indexed_by(&self, changes: &RecordValue, now: Micros) -> Result<bool, DecodeError> {
-        let own = Row::decode(Origin::Client, changes)?;
-        let removed = removed_by(&own);
-        let mut indexed: BTreeMap<&[u8], Option<bool>> = (own.cells().iter())
-            .flat_map(|cell| indexed_members(&cell.path).filter(|path| !removed.cover(cell.column, path)))
-            .map(|path| (path, None))
-            .collect();
-        if indexed.is_empty() {
-            return Ok(false);
-        }
-        for (_, cell) in self.cells(now)?.iter() {
-            // The encoding of a text ends in two zeros.
-            if let Some((path, json)) = cell.path.strip_suffix(&[0, 0]).zip(cell.value.visible(now))
-                && let Some(is_array) = indexed.get_mut(path)
-            {
-                *is_array = Some(is_array.unwrap_or(true) && json.starts_with(b"["));
-            }
-        }
-        Ok(indexed.values().any(|is_array| *is_array == Some(true)))
+/// Returns whether the write `own` names an index of a member that is an array, and in no alternative of `stored` anything
+/// else, without replacing that member.
+pub(super) fn indexes_array(stored: &[DottedCell<'_>], own: &Row, now: Micros) -> bool {
+    let removed = removed_by(own);
+    let mut indexed: BTreeMap<&[u8], Option<bool>> = (own.cells().iter())
+        .flat_map(|cell| indexed_members(&cell.path).filter(|path| !removed.cover(cell.column, path)))
+        .map(|path| (path, None))
+        .collect();
+    if indexed.is_empty() {
+        return false;
     }
-
-    /// Gives each object in `own` the expiry of the live one that it replaces, unless `own` removes that first. `seen`
-    /// is what the write has seen. Returns whether an expiry has changed.
-    pub(super) fn keep_expiries_of_objects(
-        &self,
-        own: &mut Row,
-        seen: &Context,
-        now: Micros,
-    ) -> Result<bool, DecodeError> {
-        let is_object = |cell: &RowCell| cell.value.visible(now).is_some_and(|data| data == DOCUMENT_OBJECT);
-        let stored = self.cells(now)?;
-        let mut objects: Vec<_> = (stored.iter().filter(|(dot, cell)| seen.covers(*dot) && is_object(cell)))
-            .map(|(_, cell)| (&cell.path, cell.value.expires.is_none(), cell.value.expires))
-            .collect();
-        objects.sort_unstable();
-
-        let removed = removed_by(own);
-        let expiry = |cell: &RowCell| {
-            // The last of equal paths lives longest.
-            let longest = objects[..objects.partition_point(|(path, ..)| **path <= cell.path)].last();
-            let replaced = longest.filter(|(path, ..)| **path == cell.path && is_object(cell));
-            replaced
-                .filter(|_| !removed.cover(cell.column, &cell.path))
-                .map_or(cell.value.expires, |kept| kept.2)
-        };
-        let expiries: Vec<_> = own.cells().iter().map(expiry).collect();
-
-        let mut has_changed = false;
-        for (value, expires) in own.values_mut().zip(expiries) {
-            has_changed |= std::mem::replace(&mut value.expires, expires) != expires;
+    for DottedCell { cell, .. } in stored.iter().filter(|stored| stored.cell.value.is_live(now)) {
+        // The encoding of a text ends in two zeros.
+        if let Some((path, json)) = cell.path.strip_suffix(&[0, 0]).zip(cell.value.data)
+            && let Some(is_array) = indexed.get_mut(path)
+        {
+            *is_array = Some(is_array.unwrap_or(true) && json.starts_with(b"["));
         }
-        Ok(has_changed)
     }
+    indexed.values().any(|is_array| *is_array == Some(true))
+}
+
+/// Gives each object in `own` the expiry of the live one in `stored` that it replaces, unless `own` removes that first.
+/// `seen` is what the write has seen. Returns whether an expiry has changed.
+pub(super) fn keep_expiries_of_objects(
+    stored: &[DottedCell<'_>],
+    own: &mut Row,
+    seen: &Context,
+    now: Micros,
+) -> bool {
+    let is_object =
+        |cell: RawCell<'_>| cell.value.is_live(now) && cell.value.data == Some(DOCUMENT_OBJECT.as_bytes());
+    let mut objects: Vec<_> = (stored.iter().filter(|one| is_object(one.cell) && seen.covers(one.dot)))
+        .map(|DottedCell { cell, .. }| (cell.path, cell.value.expires.is_none(), cell.value.expires))
+        .collect();
+    objects.sort_unstable();
+
+    let removed = removed_by(own);
+    let expiry = |cell: RawCell<'_>| {
+        // The last of equal paths lives longest.
+        let longest = objects[..objects.partition_point(|(path, ..)| *path <= cell.path)].last();
+        let replaced = longest.filter(|(path, ..)| *path == cell.path && is_object(cell));
+        replaced.filter(|_| !removed.cover(cell.column, cell.path)).map_or(cell.value.expires, |kept| kept.2)
+    };
+    let expiries: Vec<_> = own.cells().iter().map(RowCell::as_raw).map(expiry).collect();
+
+    let mut has_changed = false;
+    for (value, expires) in own.values_mut().zip(expiries) {
+        has_changed |= std::mem::replace(&mut value.expires, expires) != expires;
+    }
+    has_changed
 }
