@@ -139,8 +139,9 @@ impl CandidateSearch<'_, '_> {
             Some(terms) => {
                 let index = request.predicate.index;
                 let ranges = &request.tokens[..];
-                engine
-                    .index_lookup(&IndexLookup { table: table.id, index, terms, ranges, after, mode }, visit)
+                let wanted = request.candidates;
+                let lookup = IndexLookup { table: table.id, index, terms, ranges, after, wanted, mode };
+                engine.index_lookup(&lookup, visit)
             }
             None => engine.examine(
                 table.id,

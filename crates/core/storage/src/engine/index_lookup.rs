@@ -36,6 +36,9 @@ pub struct IndexLookup<'a> {
     pub ranges: &'a [TokenRange],
     /// Position strictly after which the lookup starts. The key need not be stored.
     pub after: Option<(Token, &'a [u8])>,
+    /// Number of records after which the visitor is likely to break. It decides whether a range of terms is looked up or
+    /// scanned for, and does not limit the result.
+    pub wanted: u32,
     /// The sources that the lookup may use.
     pub mode: ReadMode,
 }
@@ -136,11 +139,12 @@ impl IndexLookup<'_> {
         from: &'a SeekPosition,
         last: Token,
     ) -> Result<MergingCursor<dyn Cursor + 'a>, EngineError> {
-        let IndexLookup { index, terms, mode, .. } = *self;
+        let IndexLookup { index, terms, wanted, mode, .. } = *self;
         if !mode.waits() && from.token != last && state.sstables.len() > NONBLOCKING_SSTABLES_MAX {
             return Err(EngineError::WouldBlock);
         }
-        let open = move |sstable| SstPostingCursor::new(sstable, index, terms, from.clone(), last, mode);
+        let open =
+            move |sstable| SstPostingCursor::new(sstable, index, terms, from.clone(), last, wanted, mode);
         let mut cursors =
             sstable_cursors(&state.sstables, TokenRange { first: from.token, last }, mode, open);
         for memtable in state.memtables().filter(|memtable| !memtable.is_empty()) {

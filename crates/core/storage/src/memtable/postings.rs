@@ -12,7 +12,6 @@ use dunlin_types::{Token, TokenRange};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use xxhash_rust::xxh3::xxh3_64;
 
 /// Number of token bits that select a stripe. A lookup searches every stripe, so there are fewer than shards.
 const STRIPE_BITS: u32 = 3;
@@ -21,36 +20,38 @@ const STRIPE_BITS: u32 = 3;
 const COMPARED_BYTES_MAX: usize = 2048;
 /// Maximum number of postings that a lookup of a range of terms sorts. With more, it scans the memtable.
 const RANGE_POSTINGS_MAX: usize = 2048;
-/// Estimated memory of a posting without its key, assuming that nodes are two thirds full on average.
+/// Estimated memory of a posting without its key and the rest of its term, assuming that nodes are two thirds full on average.
 const POSTING_BYTES: usize = size_of::<MemtablePosting>() * 3 / 2 + 8;
 /// Estimated memory of a row of a vector index without its key and codes, assuming that the list is two thirds full.
 const ROW_BYTES: usize = size_of::<(Token, Box<[u8]>)>() * 3 / 2 + 8;
 
-/// The first 12 bytes of a term, then 4 bytes of its hash. Comparisons thus follow no pointer.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct AbbreviatedTerm(u64, u64);
+/// A term as its [prefix](term_prefix) and the remaining bytes, so that most comparisons follow no pointer. It sorts as
+/// terms do, except that short ones are equal if they differ only in trailing zeros.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct SplitTerm(u64, u64, Box<[u8]>);
 
-impl AbbreviatedTerm {
-    fn new(term: &[u8]) -> AbbreviatedTerm {
-        AbbreviatedTerm::with_hash(term, xxh3_64(term))
-    }
-
-    fn with_hash(term: &[u8], hash: u64) -> AbbreviatedTerm {
+impl SplitTerm {
+    fn new(term: &[u8]) -> SplitTerm {
         let prefix = term_prefix(term).to_be_bytes();
         let half = |number: usize| u64::from_be_bytes(prefix.as_chunks().0[number]);
-        AbbreviatedTerm(half(0), half(1) >> 32 << 32 | hash >> 32)
+        SplitTerm(half(0), half(1), term.get(prefix.len()..).unwrap_or_default().into())
+    }
+
+    /// Returns the estimated memory of a posting of this term, in bytes.
+    fn posting_bytes(&self, key: &[u8]) -> usize {
+        POSTING_BYTES + self.2.len() + key.len()
     }
 }
 
-type MemtablePosting = (AbbreviatedTerm, Token, Box<[u8]>);
+type MemtablePosting = (SplitTerm, Token, Box<[u8]>);
 
 /// The terms of one record, sorted and distinct.
 #[derive(Default, PartialEq, Eq)]
-pub(super) struct RecordTerms(SmallVec<AbbreviatedTerm, 2>);
+pub(super) struct RecordTerms(SmallVec<SplitTerm, 2>);
 
 impl RecordTerms {
-    fn without(&self, other: &RecordTerms) -> impl Iterator<Item = AbbreviatedTerm> {
-        self.0.iter().copied().filter(|term| other.0.binary_search(term).is_err())
+    fn without(&self, other: &RecordTerms) -> impl Iterator<Item = &SplitTerm> {
+        self.0.iter().filter(|term| other.0.binary_search(term).is_err())
     }
 }
 
@@ -83,7 +84,7 @@ impl MemtableIndex {
 
     pub(super) fn terms(&self, key: &[u8], record: &[u8]) -> RecordTerms {
         let mut terms = SmallVec::new();
-        self.extractor.terms(key, record, &mut |term| terms.push(AbbreviatedTerm::new(term)));
+        self.extractor.terms(key, record, &mut |term| terms.push(SplitTerm::new(term)));
         terms.sort_unstable();
         terms.dedup();
         RecordTerms(terms)
@@ -102,13 +103,13 @@ impl MemtableIndex {
 
         let mut stripe = self.stripe(token).write();
         for term in old.without(new) {
-            if stripe.postings.remove(&(term, token, key.into())) {
-                stripe.bytes -= POSTING_BYTES + key.len();
+            if stripe.postings.remove(&(term.clone(), token, key.into())) {
+                stripe.bytes -= term.posting_bytes(key);
             }
         }
         for term in new.without(old) {
-            if stripe.postings.insert((term, token, key.into())) {
-                stripe.bytes += POSTING_BYTES + key.len();
+            if stripe.postings.insert((term.clone(), token, key.into())) {
+                stripe.bytes += term.posting_bytes(key);
             }
         }
 
@@ -122,7 +123,7 @@ impl MemtableIndex {
     fn add_codes(&self, token: Token, key: &[u8], old: &RecordTerms, record: &[u8]) -> u64 {
         let mut stripe = self.stripe(token).write();
         let row = u32::try_from(stripe.rows.len()).expect("a memtable is flushed long before");
-        let is_new = |term: &[u8]| old.0.is_empty() || !old.0.contains(&AbbreviatedTerm::new(term));
+        let is_new = |term: &[u8]| old.0.is_empty() || !old.0.contains(&SplitTerm::new(term));
         let Some(bytes) = stripe.codes.push(&*self.extractor, (key, record), row, is_new) else { return 0 };
         stripe.rows.push((token, key.into()));
         (bytes + ROW_BYTES + key.len()) as u64
@@ -137,22 +138,25 @@ impl MemtableIndex {
         limit: usize,
     ) -> Option<Vec<SeekPosition>> {
         let stripe = self.stripe(from.token).read();
-        let between = |first: MemtablePosting, last: AbbreviatedTerm| {
+        let between = |first: MemtablePosting, last: SplitTerm| {
             let postings = stripe.postings.range(first..).take_while(move |(term, ..)| *term <= last);
             postings.map(|(_, token, key)| (*token, &**key))
         };
         let copy = |(token, key)| SeekPosition::at(token, key);
 
         if terms.start() == terms.end() {
-            let term = AbbreviatedTerm::new(terms.start());
+            let term = SplitTerm::new(terms.start());
             return Some(
-                between((term, from.token, from.key[..].into()), term).take(limit).map(copy).collect(),
+                between((term.clone(), from.token, from.key[..].into()), term)
+                    .take(limit)
+                    .map(copy)
+                    .collect(),
             );
         }
 
         // Postings are ordered by term, so all those of a range must be read to order them by key.
-        let first = (AbbreviatedTerm::with_hash(terms.start(), 0), Token(0), Box::default());
-        let mut postings = between(first, AbbreviatedTerm::with_hash(terms.end(), u64::MAX));
+        let first = (SplitTerm::new(terms.start()), Token(0), Box::default());
+        let mut postings = between(first, SplitTerm::new(terms.end()));
         let is_unread = |key: &(Token, &[u8])| *key >= (from.token, &from.key[..]);
         let mut keys: Vec<_> = postings.by_ref().take(RANGE_POSTINGS_MAX).filter(is_unread).collect();
         if postings.next().is_some() {

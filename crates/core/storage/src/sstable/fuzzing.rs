@@ -239,6 +239,7 @@ fn read(fs: &dyn Fs, data: &[u8]) {
                 &terms,
                 from,
                 Token(u64::MAX),
+                u32::MAX,
                 ReadMode::Blocking,
             ));
         }

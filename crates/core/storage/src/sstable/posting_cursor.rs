@@ -19,6 +19,7 @@ use std::sync::Arc;
 pub(crate) struct SstPostingCursor<'a> {
     table: &'a SsTable,
     terms: &'a TermRange,
+    wanted: u32,
     mode: ReadMode,
     data: SstCursor,
     /// Data blocks between the cursor's bounds; `None` before the first read.
@@ -32,13 +33,14 @@ pub(crate) struct SstPostingCursor<'a> {
 }
 
 impl<'a> SstPostingCursor<'a> {
-    /// Creates a cursor from `from` to the token `last`.
+    /// Creates a cursor from `from` to the token `last`, of which about `wanted` entries with the terms will be read.
     pub(crate) fn new(
         table: &'a Arc<SsTable>,
         index: IndexId,
         terms: &'a TermRange,
         from: SeekPosition,
         last: Token,
+        wanted: u32,
         mode: ReadMode,
     ) -> SstPostingCursor<'a> {
         let segments = table.secondary_index(index).map(|index| &index.segments[..]);
@@ -46,7 +48,7 @@ impl<'a> SstPostingCursor<'a> {
             if segments.is_some() { BlockReadMode::Single(mode) } else { BlockReadMode::Cached(mode) };
         let data = SstCursor::new(table.clone(), from, last, policy);
         let (blocks, from, postings) = Default::default();
-        SstPostingCursor { table, terms, mode, data, blocks, segments, from, postings }
+        SstPostingCursor { table, terms, wanted, mode, data, blocks, segments, from, postings }
     }
 
     /// Reads further postings in the data blocks `blocks`, or begins a scan. Returns `false` at the end.
@@ -62,7 +64,8 @@ impl<'a> SstPostingCursor<'a> {
             return Ok(false);
         }
 
-        match self.table.search_segment(segment, self.terms, from, unread.len().min(end - start), self.mode) {
+        let scan = (unread.len().min(end - start), self.wanted);
+        match self.table.search_segment(segment, self.terms, from, scan, self.mode) {
             Ok(SegmentSearch::Found(postings, next)) => {
                 self.segments = Some(if next.is_some() { segments } else { &segments[1..] });
                 self.postings = (postings.into_iter(), start);

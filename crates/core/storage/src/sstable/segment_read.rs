@@ -19,6 +19,8 @@ use std::sync::atomic::Ordering;
 
 /// Number of postings per data block from which a scan is cheaper than sorting the postings of a range of terms.
 const SCAN_FROM_POSTINGS_PER_BLOCK: u64 = 4;
+/// Number of postings that take as long to read and sort as a data block takes to scan.
+const POSTINGS_PER_SCANNED_BLOCK: u64 = 256;
 /// Number of term blocks that a range of terms may always read, even in a mode that does not wait.
 const FEW_TERM_BLOCKS: usize = 2;
 
@@ -134,13 +136,13 @@ impl SsTable {
     }
 
     /// Returns postings of `terms` from `from` on: for one term those in one block, and otherwise all. The
-    /// alternative is a scan of `data_blocks` blocks.
+    /// alternative is a scan of `data_blocks` blocks, which ends once it has found `wanted` entries.
     pub(super) fn search_segment(
         &self,
         segment: &IndexSegment,
         terms: &TermRange,
         from: Posting,
-        data_blocks: usize,
+        (data_blocks, wanted): (usize, u32),
         mode: ReadMode,
     ) -> Result<SegmentSearch, EngineError> {
         let summary = self.load_segment(segment, mode)?;
@@ -163,7 +165,11 @@ impl SsTable {
 
         if numbers.len() > FEW_TERM_BLOCKS {
             let expected = segment.postings / summary.blocks as u64 * numbers.len() as u64;
-            if expected >= data_blocks as u64 * SCAN_FROM_POSTINGS_PER_BLOCK {
+            // Every page sorts all postings again, whereas the scans of all pages together read each block once.
+            let scanned = u64::from(wanted) * segment.data_blocks.len() as u64 / expected.max(1);
+            if expected >= data_blocks as u64 * SCAN_FROM_POSTINGS_PER_BLOCK
+                || expected / POSTINGS_PER_SCANNED_BLOCK > scanned
+            {
                 return Ok(SegmentSearch::TooMany);
             }
             if !mode.waits() {

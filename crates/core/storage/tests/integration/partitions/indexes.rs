@@ -72,8 +72,12 @@ fn write(engine: &Engine, partition: u8, members: impl IntoIterator<Item = Membe
 
 /// Writes 10 partitions of 20 rows, and gives column 1 of row `n` the value `(n + round) % 10`.
 fn write_round(engine: &Engine, round: u8) {
+    write_mapped_round(engine, round, |value| value);
+}
+
+fn write_mapped_round(engine: &Engine, round: u8, map: fn(u8) -> u8) {
     for partition in 0..10 {
-        let row = |row: u8| put(row.into(), 1, Some(vec![(row + round) % 10]), 1 + u64::from(round));
+        let row = |row: u8| put(row.into(), 1, Some(vec![map((row + round) % 10)]), 1 + u64::from(round));
         write(engine, partition, (0..20).map(row));
     }
 }
@@ -93,7 +97,15 @@ fn corruptions(engine: &Engine) -> Vec<String> {
 
 fn request(terms: &RangeInclusive<Vec<u8>>) -> IndexLookup<'_> {
     let (index, mode) = (IndexId(1), ReadMode::Blocking);
-    IndexLookup { table: TABLE, index, terms, ranges: &[TokenRange::ALL], after: None, mode }
+    IndexLookup {
+        table: TABLE,
+        index,
+        terms,
+        ranges: &[TokenRange::ALL],
+        after: None,
+        wanted: u32::MAX,
+        mode,
+    }
 }
 
 /// Looks up in pages of `page` examined keys. Returns the records and the number of keys examined in vain.
@@ -153,8 +165,8 @@ fn check_random_lookup(engine: &Engine, rng: &mut EngineTestRng, index: IndexId,
     };
     let mode = [ReadMode::Memory, ReadMode::PageCache, ReadMode::Blocking, ReadMode::Background]
         [usize::from(byte(rng, 4))];
-    let request = IndexLookup { index, ranges: &ranges, mode, ..request(&terms) };
-    let page = [7, 50, usize::MAX][usize::from(byte(rng, 3))];
+    let (page, wanted) = [(7, 0), (50, 50), (usize::MAX, u32::MAX)][usize::from(byte(rng, 3))];
+    let request = IndexLookup { index, ranges: &ranges, wanted, mode, ..request(&terms) };
     assert!(look_up(engine, request, page).0 == scan(engine, request), "{request:?}");
 }
 
@@ -247,6 +259,31 @@ fn postings_are_found_across_the_partitions_of_a_summary() {
 }
 
 #[test]
+fn short_pages_of_a_wide_range_scan_once_instead_of_sorting_its_postings_for_each() {
+    let options = EngineOptions { block_bytes: 64, step_bytes: 1 << 20, ..EngineOptions::small() };
+    let engine = Engine::open(Arc::new(MemFs::new()), options).unwrap();
+    engine.create_table(TABLE, table_options(TABLE)).unwrap();
+    set_indexes(&engine, &[1]);
+    write(&engine, 0, (0..2000).map(|row| put(row, 1, Some(vec![(row % 100) as u8]), 1)));
+    engine.flush(None).unwrap();
+
+    for (last, wanted, expected) in [(49, 1, (1000, 1000)), (49, 100, (1000, 0)), (1, 1, (40, 0))] {
+        let terms = term(0)..=term(last);
+        let (found, in_vain) = look_up(&engine, IndexLookup { wanted, ..request(&terms) }, usize::MAX);
+        assert_eq!((found.len(), in_vain), expected, "terms up to {last}, {wanted} wanted");
+    }
+}
+
+#[test]
+fn memtable_tells_apart_the_terms_of_a_range_that_share_a_long_prefix() {
+    let engine = open(&MemFs::new());
+    set_indexes(&engine, &[1]);
+    write(&engine, 0, (0..40).map(|row| put(row, 1, Some(vec![2 + (row % 2) as u8]), 1)));
+    let (found, in_vain) = look_up(&engine, request(&(term(3)..=term(4))), usize::MAX);
+    assert_eq!((found.len(), in_vain), (20, 0));
+}
+
+#[test]
 fn index_is_usable_at_once_survives_a_restart_and_leaves_nothing_behind() {
     let fs = MemFs::new();
     let engine = open(&fs);
@@ -271,10 +308,12 @@ fn index_is_usable_at_once_survives_a_restart_and_leaves_nothing_behind() {
 fn overwrites_leave_no_postings_in_the_memtable() {
     let engine = open(&MemFs::new());
     set_indexes(&engine, &[1]);
-    write_round(&engine, 0);
+    // The memory of a posting depends on the length of its term, which is the same for all these values.
+    let long = |value| 4 * value + 3;
+    write_mapped_round(&engine, 0, long);
     let bytes = engine.stats().memtable_bytes;
     for round in 1..10 {
-        write_round(&engine, round);
+        write_mapped_round(&engine, round, long);
     }
     assert_eq!((count(&engine, 3), engine.stats().memtable_bytes), ((20, 0), bytes));
 }
