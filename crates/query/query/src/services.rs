@@ -369,6 +369,12 @@ impl ClientServices {
         Some(self.tokens.get_or_init(|| ContextTokens::new(&material)))
     }
 
+    /// Returns the causal context token of a read that has found no record under the storage key `key`, or `None` until
+    /// the node has joined a cluster.
+    pub fn absent_context(&self, table: &TableDef, key: &Key) -> Option<String> {
+        Some(self.tokens()?.seal_read(table, key, &Context::new(), Default::default()))
+    }
+
     /// Decodes a causal context token that a client sent for `key`.
     ///
     /// # Errors

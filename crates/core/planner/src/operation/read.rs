@@ -69,6 +69,9 @@ pub struct SelectOperation {
     pub after: Option<String>,
     /// Whether the statement names whole primary keys, with `=` or `IN`, and has no filter.
     pub names_rows: bool,
+    /// Whether a stored row without a live version, such as an expired one, is returned as a deletion, and so with its
+    /// causal context. No statement sets it: it is for a front end that needs the context of each key.
+    pub shows_dead_rows: bool,
     /// Whether the statement names exactly one primary key and has no filter. With clustering columns, the
     /// row's key suffix is the start of the only range in `rows`.
     pub is_single_row: bool,

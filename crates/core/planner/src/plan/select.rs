@@ -282,6 +282,7 @@ impl PreparedSelect {
             timeout: using.timeout,
             after: token(using.after.as_ref(), "AFTER", values)?,
             names_rows,
+            shows_dead_rows: false,
             is_single_row,
         })
     }

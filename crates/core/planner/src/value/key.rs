@@ -119,6 +119,23 @@ pub fn encode_clustering(column: &ColumnDef, value: &[u8], out: &mut Vec<u8>) {
     xor(&mut out[start..], order_mask(column));
 }
 
+/// Returns the storage key of the row with these values, one for each column of the primary key. Clustering values that
+/// are equal, such as `1.5` and `1.50`, give the same key.
+///
+/// # Errors
+///
+/// Fails if values of the partition key are missing, or if the key is empty or too long.
+pub fn row_key(table: &TableDef, values: &[Bytes]) -> Result<Key, PlanError> {
+    let (partition, clustering) = values.split_at(table.partition_key().len().min(values.len()));
+    let mut suffix = Vec::from_iter(table.is_clustered().then_some(ROW));
+    for (column, value) in table.clustering().iter().zip(clustering) {
+        encode_clustering(column, value, &mut suffix);
+    }
+    table
+        .storage_key(&partition_key(table, partition)?, &suffix)
+        .map_err(|error| too_large(error.to_string()))
+}
+
 /// Decodes the clustering values of a row from the part of its storage key that follows the partition prefix. A row
 /// of a compact table may have fewer values than there are columns.
 ///

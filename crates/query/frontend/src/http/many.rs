@@ -1,31 +1,25 @@
 //! Requests for several keys: deletions by prefix, and lists of keys to read or to write.
 
 use super::decode::{self, JsonDecoder};
+use super::key_list::read_keys;
 use super::problem::HttpProblem;
 use super::request::{TableRequest, statement_ids};
-use super::response::{self, BodyBuffer, HttpResponse, JSON};
-use super::rows::{KeyState, key_cells};
+use super::response::{self, HttpResponse};
 use super::session::RequestExecutor;
 use super::statement::{BoundStatement, WriteClauses};
 use bytes::Bytes;
 use dunlin_cql::limits::MARKERS_MAX;
-use dunlin_planner::value::key::encode_clustering;
+use dunlin_planner::value::key::row_key;
 use dunlin_query::QueryError;
-use dunlin_query::pacer::Pacer;
-use dunlin_types::runtime::boxed;
-use dunlin_types::{ErrorCode, TableDef};
-use futures::future::join_all;
+use dunlin_types::ErrorCode;
 use hyper::StatusCode;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use uuid::Uuid;
 
 /// Maximum number of keys in a `POST`.
 const KEYS_MAX: usize = 1000;
-/// Number of keys of a `POST` that are read concurrently.
-const KEYS_IN_PARALLEL: usize = 32;
 /// The bodies that an error shows.
 const EXAMPLE: &str = r#"{"get": ["a"]} or {"put": [{"key": "a", "value": "x"}], "delete": [{"key": "b"}]}"#;
 
@@ -146,7 +140,7 @@ fn decode_lists(
     let mut rows = BTreeSet::new();
     let mut unique_key = |json: &RawValue| {
         let key = decoder.key(json)?;
-        if !rows.insert(row_identity(decoder.table, &key)) {
+        if !rows.insert(row_key(decoder.table, &key).map_err(QueryError::from)?) {
             let message = format!("key {:.200} is written twice: send only its last change", json.get());
             return Err(HttpProblem::invalid(message));
         }
@@ -168,61 +162,4 @@ fn decode_lists(
     }
     batch.push(" APPLY BATCH");
     Ok(KeysRequest::Write(batch))
-}
-
-/// Returns what is equal for two keys of one row. Clustering values such as `1.5` and `1.50` differ only in their bytes.
-fn row_identity(table: &TableDef, key: &[Bytes]) -> (Vec<Bytes>, Vec<u8>) {
-    let (partition, values) = key.split_at(table.partition_key().len());
-    let mut clustering = Vec::new();
-    for (column, value) in table.clustering().iter().zip(values) {
-        encode_clustering(column, value, &mut clustering);
-    }
-    (partition.to_vec(), clustering)
-}
-
-/// Reads each key with a statement of its own, because `IN` returns no context for a missing key, and cannot list keys
-/// of several columns.
-async fn read_keys(
-    executor: &RequestExecutor,
-    request: &TableRequest,
-    keys: Vec<Vec<Bytes>>,
-) -> Result<HttpResponse, HttpProblem> {
-    request.check_accepts_json("a list of rows")?;
-    let pacer = Pacer::default();
-    let mut body = BodyBuffer::new(&executor.session.entrance.services);
-    body.push(r#"{"rows":["#)?;
-
-    // A role's limits reject statements that would have to wait long for their turn.
-    let in_parallel = if executor.has_role_limits() { 1 } else { KEYS_IN_PARALLEL };
-    for (index, keys) in keys.chunks(in_parallel).enumerate() {
-        let objects =
-            join_all(keys.iter().map(|key| boxed(read_object(executor, request, key, &pacer)))).await;
-        if index > 0 {
-            body.push(",")?;
-        }
-        body.push_list(objects.into_iter().collect::<Result<Vec<_>, _>>()?, BodyBuffer::append)?;
-    }
-
-    body.push("]}\n")?;
-    Ok(body.into_response(StatusCode::OK, JSON))
-}
-
-async fn read_object(
-    executor: &RequestExecutor,
-    request: &TableRequest,
-    key: &[Bytes],
-    pacer: &Pacer,
-) -> Result<BodyBuffer, HttpProblem> {
-    let services = &executor.session.entrance.services;
-    pacer.start_key(&**services.runtime()).await;
-    let result = executor.read(BoundStatement::read("SELECT", &request.table, key)).await?;
-
-    let table = Arc::clone(&request.table);
-    let key = key_cells(&table, key);
-    executor
-        .encode(result, move |result, mut object| {
-            KeyState::of_read(&table, &key, result).write_object(&mut object)?;
-            Ok(object)
-        })
-        .await
 }

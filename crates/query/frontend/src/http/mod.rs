@@ -1,9 +1,9 @@
 //! The HTTP interface, which `docs/reference/http.md` specifies.
 //!
 //! hyper parses the requests of a `connection`. `routes` checks access and picks a handler: `key` for one key, `many`
-//! for several, `listing` for a range, `events` for a watch. A handler builds a `statement` with bound values, has the
-//! `session` `plan` and execute it like that of any other protocol, and encodes its `rows` or its `problem`. `query` does
-//! so for a statement that the client has written (`client_statement`). `health` answers load balancers.
+//! and `key_list` for several, `listing` for a range, `events` for a watch. A handler builds a `statement` with bound values,
+//! has the `session` `plan` and execute it like that of any other protocol, and encodes its `rows` or its `problem`. `query`
+//! does so for a statement that the client has written (`client_statement`). `health` answers load balancers.
 
 pub mod accept;
 mod client_statement;
@@ -12,6 +12,7 @@ mod decode;
 mod events;
 mod health;
 mod key;
+mod key_list;
 mod listing;
 mod many;
 mod origin;

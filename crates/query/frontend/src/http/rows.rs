@@ -102,8 +102,13 @@ impl<'a> KeyState<'a> {
         }
         out.push(r#","values":["#)?;
         out.push_list(&self.values, |out, value| self.write_value(out, value))?;
-        let (ttl, context) = (json!(self.ttl_s), json!(self.context));
-        out.push(format!(r#"],"deleted":{},"ttl":{ttl},"context":{context}"#, self.is_deleted))
+        out.push(if self.is_deleted { r#"],"deleted":true,"ttl":"# } else { r#"],"deleted":false,"ttl":"# })?;
+        match self.ttl_s {
+            Some(ttl_s) => out.push(ttl_s.to_string())?,
+            None => out.push("null")?,
+        }
+        // A token is in Base64, and needs no escapes.
+        [r#","context":""#, self.context, "\""].into_iter().try_for_each(|part| out.push(part))
     }
 
     /// Writes one sibling: its only column, or else an object.

@@ -281,6 +281,7 @@ impl PartitionReader<'_> {
         };
 
         self.report_context(page, source, row);
+        row.state.has_deletion |= request.shows_dead_rows && row.versions.is_empty();
         // A deletion alone is shown only for a named row, whose next write needs the context to supersede it.
         if request.projection.shows_deletions() && (request.names_rows || !row.versions.is_empty()) {
             row.show_deletion();

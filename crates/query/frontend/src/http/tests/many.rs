@@ -193,3 +193,125 @@ fn client_that_asks_for_bytes_gets_no_json_with_a_status_of_success() {
         client.get(200, "kv/a").await;
     });
 }
+
+/// Checks that a list of these keys, each given by its path and as JSON, has what single reads of them have.
+async fn assert_list_equals_single_reads(client: &mut TestHttpClient, table: &str, keys: &[(String, Value)]) {
+    let mut expected = Vec::new();
+    for (path, key) in keys {
+        let (head, body) = client.start(&format!("GET {table}/{path}"), &[AS_JSON], b"").await.into_parts();
+        let body = body.collect().await.unwrap().to_bytes();
+        let context = head.headers["Dunlin-Context"].to_str().unwrap();
+        expected.push(match head.status.as_u16() {
+            404 => json!({"key": key, "values": [], "deleted": false, "ttl": null, "context": context}),
+            _ => serde_json::from_slice(&body).unwrap(),
+        });
+    }
+    let body = json!({"get": Vec::from_iter(keys.iter().map(|(_, key)| key))}).to_string();
+    for level in ["QUORUM", "SERIAL"] {
+        let list = client.expect(200, &format!("POST {table}?consistency={level}"), &[], &body).await;
+        assert_eq!(list.json()["rows"], json!(expected), "{table} at {level}");
+    }
+}
+
+#[test]
+fn list_has_the_state_and_context_of_each_key_in_the_order_of_the_request() {
+    for mode in ["siblings", "last_write_wins"] {
+        for key in ["(c)", "((k, c))", "(k, c)"] {
+            run(async {
+                let (columns, base) = if key == "(c)" { ("", "") } else { ("k text, ", "b/") };
+                let statics = if key == "(k, c)" { "s text STATIC, " } else { "" };
+                let create = format!(
+                    "CREATE TABLE t ({columns}c text, {statics}v text, PRIMARY KEY {key}) WITH conflicts = '{mode}'"
+                );
+                let node = node_with(&[&create]).await;
+                let mut client = TestHttpClient::connect(&node).await;
+                for name in ["live", "two", "deleted", "conflict", "expired?ttl=5", "ranged"] {
+                    client.put(&format!("t/{base}{name}"), name).await;
+                }
+                let blind = &[("Dunlin-Context", "")][..usize::from(mode == "siblings")];
+                client.expect(204, &format!("PUT t/{base}two"), blind, "sibling").await;
+                client.expect(204, &format!("DELETE t/{base}conflict"), blind, "").await;
+                client.expect(204, &format!("DELETE t/{base}deleted"), &[], "").await;
+                if !statics.is_empty() {
+                    execute(&node, &["UPDATE t SET s = 'x' WHERE k IN ('b', 'other')"]).await;
+                    client.expect(204, "DELETE t/b?prefix=r", &[], "").await;
+                }
+                node.advance_wall_clock(std::time::Duration::from_secs(6));
+
+                let names =
+                    ["two", "absent", "live", "live", "expired", "ranged", "deleted", "conflict", "two"];
+                let of_name = |name| {
+                    (format!("{base}{name}"), if base.is_empty() { json!(name) } else { json!(["b", name]) })
+                };
+                let mut keys = Vec::from(names.map(of_name));
+                if !base.is_empty() {
+                    keys.insert(3, ("other/live".to_owned(), json!(["other", "live"])));
+                }
+                assert_list_equals_single_reads(&mut client, "t", &keys).await;
+            });
+        }
+    }
+}
+
+#[test]
+fn list_tells_apart_partitions_but_not_rows_whose_keys_are_spelled_differently() {
+    run(async {
+        let node = node_with(&[
+            "CREATE TABLE one (k decimal PRIMARY KEY, v text)",
+            "CREATE TABLE two (k bigint, c decimal, v text, PRIMARY KEY (k, c)) WITH CLUSTERING ORDER BY (c DESC)",
+        ])
+        .await;
+        let mut client = TestHttpClient::connect(&node).await;
+        client.put("one/1.50", "x").await;
+        client.put("two/-1/1.50", "x").await;
+        for (table, keys, values) in [
+            ("one", "[1.50, 1.5]", json!([["x"], []])),
+            ("two", "[[-1, 1.5], [-1, 2], [-1, 1.500]]", json!([["x"], [], ["x"]])),
+        ] {
+            let list =
+                client.expect(200, &format!("POST {table}"), &[], format!(r#"{{"get": {keys}}}"#)).await;
+            assert_eq!(list.of_rows("values"), values);
+        }
+    });
+}
+
+#[test]
+fn list_has_documents_and_counters_that_are_live_deleted_or_absent() {
+    run(async {
+        let node = node_with_default_tables(&[
+            "UPDATE counts SET value += 2 WHERE key IN ('a', 'b')",
+            "DELETE FROM counts WHERE key = 'b'",
+        ])
+        .await;
+        let mut client = TestHttpClient::connect(&node).await;
+        for key in ["a", "b", "c?ttl=5"] {
+            client.put(&format!("docs/{key}"), r#"{"n": 1}"#).await;
+        }
+        client.expect(204, "DELETE docs/b", &[], "").await;
+        node.advance_wall_clock(std::time::Duration::from_secs(6));
+        let keys = ["d", "c", "b", "a"];
+        assert_list_equals_single_reads(&mut client, "docs", &keys.map(|key| (key.to_owned(), json!(key))))
+            .await;
+        let counts = client.expect(200, "POST counts", &[], json!({"get": keys}).to_string()).await;
+        assert_eq!(counts.of_rows("values"), json!([[], [], [], [2]]));
+    });
+}
+
+#[test]
+fn list_may_exceed_the_result_of_a_statement_but_not_the_limit_of_a_response() {
+    run(async {
+        let settings = dunlin_query::ClientSettings { unpaged_bytes: 20_000, ..Default::default() };
+        let node = TestNode::with(settings).await;
+        let mut client = TestHttpClient::connect(&node).await;
+        let keys = Vec::from_iter((0..50).rev().map(|n| n.to_string()));
+        let values = Vec::from_iter(keys.iter().map(|key| [format!("{key:>1000}")]));
+        for (key, [value]) in keys.iter().zip(&values) {
+            client.put(&format!("kv/{key}"), value).await;
+        }
+        let list = client.expect(200, "POST kv", &[], json!({"get": keys[..30]}).to_string()).await;
+        assert!(list.of_rows("values") == json!(values[..30]));
+        client.expect(413, "POST kv", &[], json!({"get": keys}).to_string()).await;
+        client.expect(400, "POST kv", &[], r#"{"get": ["1", ""]}"#).await;
+        assert_eq!(client.expect(200, "POST kv", &[], r#"{"get": []}"#).await.json(), json!({"rows": []}));
+    });
+}

@@ -44,6 +44,11 @@ async fn node_with(statements: &[&str]) -> TestNode {
     node
 }
 
+/// Starts a node with the default tables of a cluster, and then runs `statements`.
+async fn node_with_default_tables(statements: &[&str]) -> TestNode {
+    node_with(&[&dunlin_cql::system::CREATE_DEFAULT_TABLES[1..], statements].concat()).await
+}
+
 async fn execute(node: &TestNode, statements: &[&str]) {
     let mut session = TextSession::new(Arc::clone(&node.services));
     for statement in statements {
