@@ -19,6 +19,6 @@ pub use meter::{MemoryAccount, Meter};
 pub use operation::{InMemoryQuery, Operation};
 pub use plan::{
     BatchBuilder, ClientProtocol, FunctionSources, InMemorySelect, PlanCache, PlanError, PreparedStatement,
-    SessionState, StatementShape, conflict_mode, plan, plan_metered, user_table,
+    SessionState, StatementShape, conflict_mode, plan, plan_metered, prefix_index_statement, user_table,
 };
 pub use result::{CellFormat, ResultCells, ResultColumn};

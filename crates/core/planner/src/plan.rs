@@ -49,7 +49,7 @@ pub use cache::{PlanCache, StatementShape};
 pub use in_memory::InMemorySelect;
 pub use planner::{ClientProtocol, SessionState};
 pub use prepared::PreparedStatement;
-pub use schema::conflict_mode;
+pub use schema::{conflict_mode, prefix_index_statement};
 
 /// Validates a statement against the schema and the session, and fills in its defaults.
 ///

@@ -7,6 +7,7 @@
 use super::operand::{Constraint, Operand, required};
 use super::planner::column;
 use super::restrictions::{Restrictions, has_in};
+use super::schema::prefix_index_statement;
 use crate::error::{PlanResult, invalid};
 use crate::expression::{Environment, Expression, Typer};
 use crate::operation::SelectOperation;
@@ -118,7 +119,8 @@ pub(super) fn check_access(
     restrictions: &Restrictions,
     clauses: SelectClauses,
 ) -> PlanResult<()> {
-    let mut reason = restrictions.filtering_reason(table, true);
+    let mut reason =
+        missing_key_index(table, restrictions).or_else(|| restrictions.filtering_reason(table, true));
     if !table.indexes.is_empty() && (reason.is_some() || clauses.is_vector_search) {
         let (relations, served_by_key) = column_relations(table, restrictions);
         check_vectors(&relations, clauses)?;
@@ -138,6 +140,14 @@ pub(super) fn check_access(
         ))),
         _ => Ok(()),
     }
+}
+
+/// Names the index that would serve a `LIKE` on a partition key column, if that is the first filter.
+fn missing_key_index(table: &TableDef, restrictions: &Restrictions) -> Option<String> {
+    let filter = restrictions.filters.first()?;
+    let column = table.partition_key().iter().find(|column| filter.pattern_of(column).is_some())?;
+    let statement = prefix_index_statement(table, column)?;
+    Some(format!("LIKE on partition key column {} needs an index: {statement}", Quoted(&column.name)))
 }
 
 /// Returns the relations that need an index or filtering, and those that the primary key serves.
@@ -168,9 +178,9 @@ fn column_relations<'a>(
         filtered.append(&mut served);
     }
 
-    served.extend(
-        partition.iter().flat_map(|one| of_key(&table.partition_key()[one.columns.clone()], &one.constraint)),
-    );
+    // An index on the whole partition key must not bring the rules for indexes to the reads of named partitions.
+    let parts = partition.iter().filter(|_| table.partition_key().len() > 1);
+    served.extend(parts.flat_map(|one| of_key(&table.partition_key()[one.columns.clone()], &one.constraint)));
     (filtered, served)
 }
 

@@ -7,6 +7,8 @@ mod sasi;
 mod table_options;
 pub(super) mod with;
 
+pub use index::prefix_index_statement;
+
 use super::planner::{ClientProtocol, Planner};
 use crate::error::{PlanError, PlanResult, already_exists, invalid};
 use crate::operation::{ColumnChange, FieldChange, Operation, SchemaChange, TypeChange};

@@ -34,8 +34,11 @@ pub(super) async fn list(
     restrict_and_order(&mut select, request)?;
     if key.len() < table.partition_key().len() {
         select.push(" ALLOW FILTERING");
-        executor
-            .warn("this listing scans the whole table, because the path lacks the partition key".to_owned());
+        // With a prefix, the statement itself warns, unless an index serves it.
+        if request.parameter("prefix").is_none_or(str::is_empty) {
+            let warning = "this listing scans the whole table, because the path lacks the partition key";
+            executor.warn(warning.to_owned());
+        }
     }
     if let Some(page) = request.parameter("page").filter(|page| !page.is_empty()) {
         select.bind(" USING PAGE", page.to_owned());

@@ -1,8 +1,11 @@
-//! Warnings about statements that are valid but costly, with the default thresholds of Cassandra 5.0. They begin with
-//! Cassandra's words, by which applications filter their logs.
+//! Warnings about statements that are valid but costly. Those that Cassandra 5.0 has too use its default thresholds, and
+//! begin with its words, by which applications filter their logs.
 
 use dunlin_planner::operation::{BatchOperation, Partitions, SelectOperation};
+use dunlin_planner::prefix_index_statement;
 use dunlin_types::TokenRange;
+use dunlin_types::filter::{ColumnFilter, Comparison, TextPosition, ValueTest};
+use dunlin_types::schema::{ColumnKind, ColumnType};
 use std::collections::BTreeSet;
 
 /// Size in bytes above which a batch over several partitions gets a warning.
@@ -57,4 +60,29 @@ pub(crate) fn aggregate_warning(select: &SelectOperation) -> Option<&'static str
         Partitions::Tokens(bounds) => (bounds.range == Some(TokenRange::ALL) && bounds.key_bounds.is_empty())
             .then_some("Aggregation query used without partition key"),
     }
+}
+
+/// Returns the warning about a scan of a whole table for a prefix or a range of a partition key column of text. It ends with
+/// the statement that creates the missing index, if the table can have it.
+pub(crate) fn key_scan_warning(select: &SelectOperation) -> Option<String> {
+    let Partitions::Tokens(bounds) = &select.partitions else { return None };
+    if !select.indexes.is_empty() || bounds.range != Some(TokenRange::ALL) || !bounds.key_bounds.is_empty() {
+        return None;
+    }
+    let is_range = |filter: &&ColumnFilter| match filter.test {
+        ValueTest::Compare(comparison, _) => comparison != Comparison::Equal,
+        ValueTest::Text { position, .. } => position == TextPosition::Prefix,
+        _ => false,
+    };
+    let mut columns =
+        select.filters.iter().filter(is_range).filter_map(|one| select.table.column_by_id(one.column));
+    let column = columns.find(|column| {
+        column.kind == ColumnKind::PartitionKey && matches!(column.ty, ColumnType::Text | ColumnType::Ascii)
+    })?;
+    let advice = prefix_index_statement(&select.table, column)
+        .map(|statement| format!("; to read only the matching rows, run {statement}"));
+    Some(format!(
+        "this read scans the whole table, because partition keys are not sorted{}",
+        advice.unwrap_or_default()
+    ))
 }

@@ -11,7 +11,7 @@ use super::row::{DecodedRow, RowDecoder};
 use super::source::VersionSource;
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;
-use crate::limits::costly::aggregate_warning;
+use crate::limits::costly::{aggregate_warning, key_scan_warning};
 use crate::request_budget::{Metering, ROW_UNITS_PER_BYTE};
 use crate::result::QueryRows;
 use crate::services::ClientServices;
@@ -482,6 +482,7 @@ impl<'a> ResultPage<'a> {
         }
 
         warnings.extend(aggregate_warning(request).map(str::to_owned));
+        warnings.extend(key_scan_warning(request));
     }
 
     /// Returns whether siblings are ordered by write time rather than by version.

@@ -42,7 +42,8 @@ pub(super) fn define(table: &TableDef, create: &CreateIndex, options: SubOptions
     };
     let column = planner::column(table, &declared.name)?;
     let rejected = |reason| invalid(format!("cannot index column {}: {reason}", Quoted(&column.name)));
-    check_column(table, column).map_err(rejected)?;
+    let is_sasi = options.get(IndexDef::CLASS_OPTION).is_some_and(|class| class == sasi::CLASS);
+    check_column(table, column, is_sasi).map_err(rejected)?;
     let target = target_of(column, declared.target).map_err(rejected)?;
 
     let name = create.name.as_deref().unwrap_or_default();
@@ -52,7 +53,7 @@ pub(super) fn define(table: &TableDef, create: &CreateIndex, options: SubOptions
         return Ok(legacy);
     }
 
-    if options.get(IndexDef::CLASS_OPTION).is_some_and(|class| class == sasi::CLASS) {
+    if is_sasi {
         let (kind, text) = sasi::translate(column, &options)?;
         return Ok(IndexDef { kind, text, options, ..legacy });
     }
@@ -85,7 +86,24 @@ fn check_name(name: &str) -> PlanResult<()> {
     )))
 }
 
-fn check_column(table: &TableDef, column: &ColumnDef) -> Result<(), &'static str> {
+/// Returns the statement that creates an index with which prefixes of a text column are looked up, or `None` if the column
+/// cannot have one.
+pub fn prefix_index_statement(table: &TableDef, column: &ColumnDef) -> Option<String> {
+    (is_text(column) && check_column(table, column, false).is_ok()).then(|| {
+        format!(
+            "CREATE INDEX ON {}.{} ({})",
+            Quoted(&table.keyspace),
+            Quoted(&table.name),
+            Quoted(&column.name)
+        )
+    })
+}
+
+fn is_text(column: &ColumnDef) -> bool {
+    matches!(column.ty, ColumnType::Text | ColumnType::Ascii)
+}
+
+fn check_column(table: &TableDef, column: &ColumnDef, is_sasi: bool) -> Result<(), &'static str> {
     if table.has_counters() {
         Err("a table with counters cannot have indexes")
     } else if table.is_compact && (table.is_clustered() || column.kind.is_key()) {
@@ -94,8 +112,11 @@ fn check_column(table: &TableDef, column: &ColumnDef) -> Result<(), &'static str
         )
     } else if column.ty.has_duration() {
         Err("its type is or contains a duration, and durations have no order")
-    } else if matches!(table.partition_key(), [only] if only.id == column.id) {
-        Err("it is the whole partition key, which needs no index")
+    } else if matches!(table.partition_key(), [only] if only.id == column.id) && (is_sasi || !is_text(column))
+    {
+        Err(
+            "it is the whole partition key, which can be indexed only for the prefixes of a text, and not by SASI",
+        )
     } else if column.is_multi_cell && matches!(column.ty, ColumnType::User(_)) {
         Err("a user type must be frozen to be indexed")
     } else {

@@ -94,3 +94,35 @@ fn errors_say_what_an_index_cannot_do() {
         assert!(error.code == ErrorCode::Invalid && error.message.contains(reason), "{statement}: {error:?}");
     }
 }
+
+#[test]
+fn whole_partition_key_has_an_index_only_for_prefixes_of_text() {
+    let mut schema = schema();
+    define(&mut schema, "CREATE TABLE t (k text, c int, v int, PRIMARY KEY (k, c))");
+    define(&mut schema, "CREATE TABLE numbers (k int PRIMARY KEY)");
+    let planned = |schema: &Schema, text: &str| plan(parse(text).unwrap(), schema, &SessionState::default());
+    for refused in [
+        "CREATE INDEX ON numbers (k)",
+        "CREATE CUSTOM INDEX ON t (k) USING 'org.apache.cassandra.index.sasi.SASIIndex'",
+    ] {
+        assert!(planned(&schema, refused).unwrap_err().message.contains("whole partition key"), "{refused}");
+    }
+    let create = "CREATE INDEX ON dunlin.t (k)";
+    assert!(planned(&schema, "SELECT * FROM t WHERE k LIKE 'a%'").unwrap_err().message.contains(create));
+    planned(&schema, create).unwrap();
+
+    let mut table = TableDef::clone(schema.table("dunlin", "t").unwrap());
+    table.indexes.push(IndexDef::new(IndexId(1), "by_key", table.partition_key()[0].id, IndexTarget::Full));
+    schema.set_table("dunlin", "t", (Micros(100), HostId([1; 16])), Some(table));
+    for (clauses, is_used) in [
+        ("k LIKE 'a%'", true),
+        ("k >= 'a' AND k < 'b' ALLOW FILTERING", true),
+        ("k = 'a'", false),
+        ("k = 'a' AND v = 1 ORDER BY c DESC ALLOW FILTERING", false),
+        ("k IN ('a', 'b') AND v = 1 ALLOW FILTERING", false),
+    ] {
+        let planned = planned(&schema, &format!("SELECT * FROM t WHERE {clauses}"));
+        let Ok(Operation::Select(select)) = planned else { panic!("{clauses}: {planned:?}") };
+        assert_eq!(!select.indexes.is_empty(), is_used, "{clauses}");
+    }
+}

@@ -108,3 +108,87 @@ fn keys_only_omits_missing_keys_and_needs_no_memory_for_values() {
         );
     });
 }
+
+/// Returns the sorted keys of a listing, and its first warning.
+async fn sorted(client: &mut TestHttpClient, path: &str) -> (Vec<String>, Option<String>) {
+    let response = client.get(200, path).await;
+    let warning = response.headers.get("Dunlin-Warning").map(|text| text.to_str().unwrap().to_owned());
+    let mut found = names(client, path).await;
+    found.sort();
+    (found, warning)
+}
+
+#[test]
+fn warning_names_the_index_with_which_a_prefix_of_the_key_is_looked_up() {
+    run(async {
+        let node =
+            node_with_default_tables(&["CREATE TABLE \"Latest\" (\"Key\" ascii PRIMARY KEY, value text)"])
+                .await;
+        let mut client = TestHttpClient::connect(&node).await;
+        // Terms are ordered only in their first 56 bytes.
+        let long = "x".repeat(70);
+        let [first, second] = [1, 2].map(|n| format!("{long}{n}"));
+        for table in ["kv", "blobs", "Latest"] {
+            for key in ["a", "a/", "a/1", "a/deleted", "a/expired?ttl=5", "a0", "b", &first, &second] {
+                client.put(&format!("{table}/{key}"), "v").await;
+            }
+            let path = format!("{table}?prefix=a/");
+            let (scanned, warning) = sorted(&mut client, &path).await;
+            assert_eq!(scanned, ["a/", "a/1", "a/deleted", "a/expired"]);
+            let warning = warning.unwrap();
+            let statement = warning.rsplit_once("run ").unwrap().1;
+            assert!(
+                warning.contains("scans the whole table") && statement.starts_with("CREATE INDEX ON dunlin.")
+            );
+            execute(&node, &[statement]).await;
+            assert_eq!(sorted(&mut client, &path).await.0, scanned);
+
+            client.put(&format!("{table}/a/2"), "v").await;
+            client.expect(204, &format!("PUT {table}/a/1"), &[("Dunlin-Context", "")], "sibling").await;
+            client.expect(204, &format!("DELETE {table}/a/deleted"), &[], "").await;
+            node.advance_wall_clock(std::time::Duration::from_secs(6));
+            for (query, expected) in [
+                ("prefix=a/", &["a/", "a/1", "a/2"][..]),
+                ("prefix=a/&start=a/2", &["a/2"]),
+                (&format!("prefix={first}"), &[&first]),
+                ("prefix=c", &[]),
+            ] {
+                let (found, warning) = sorted(&mut client, &format!("{table}?{query}")).await;
+                assert_eq!(found, expected, "{table}?{query}");
+                assert!(warning.is_none_or(|warning| warning.contains("still being built")));
+            }
+        }
+        assert_eq!(client.get(200, "kv?prefix=a/1").await.of_rows("values"), json!([["v", "sibling"]]));
+    });
+}
+
+#[test]
+fn index_on_the_key_lists_documents_that_were_put_or_patched() {
+    run(async {
+        let node = node_with_default_tables(&["CREATE INDEX ON docs (key)"]).await;
+        let mut client = TestHttpClient::connect(&node).await;
+        let patch = [("Content-Type", "application/merge-patch+json")];
+        for key in ["a-put", "a-both", "a-deleted", "b"] {
+            client.put(&format!("docs/{key}"), r#"{"n": 1}"#).await;
+        }
+        for key in ["a-both", "a-patched", "a-deleted"] {
+            client.expect(204, &format!("PATCH docs/{key}"), &patch, r#"{"m": 2}"#).await;
+        }
+        client.put("docs/a-empty", "{}").await;
+        client.expect(204, "DELETE docs/a-deleted", &[], "").await;
+        assert_eq!(
+            sorted(&mut client, "docs?prefix=a-").await.0,
+            ["a-both", "a-empty", "a-patched", "a-put"]
+        );
+    });
+}
+
+#[test]
+fn warning_names_no_index_for_a_table_that_cannot_have_one() {
+    run(async {
+        let node = node_with_default_tables(&[]).await;
+        let response = TestHttpClient::connect(&node).await.get(200, "counts?prefix=a").await;
+        let warning = response.header("Dunlin-Warning");
+        assert!(warning.contains("scans the whole table") && !warning.contains("INDEX"), "{warning}");
+    });
+}
