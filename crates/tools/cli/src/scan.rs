@@ -23,7 +23,7 @@ const SCAN_BUFFER_BYTES: usize = 8 << 10;
 pub async fn run(args: ScanArgs) -> anyhow::Result<ExitCode> {
     let table = TableClient::open_with_discovery(&args.target).await?;
     let mut rows = args.call(&table)?.all_columns();
-    if args.partition.is_none() && args.filters_rows() {
+    if args.conflicts && args.partition.is_none() && args.prefix.is_none() {
         errln!("scanning the whole table {}; --partition reads only one partition", args.target.table);
     }
 
@@ -53,7 +53,7 @@ pub async fn run(args: ScanArgs) -> anyhow::Result<ExitCode> {
 
     // The rows that were read before an error are printed too. An error beyond the limit does not matter.
     write_or_stop(text.as_bytes())?;
-    print_warnings(&[], rows.fallbacks());
+    print_warnings(rows.warnings(), rows.fallbacks());
     if left > 0 {
         next.map_err(|error| table.explain_error(error, false))?;
     }
@@ -75,7 +75,7 @@ impl ScanArgs {
                 column.context("--partition gives the whole key, so no column is left for --prefix")?;
             let is_text = matches!(column.ty, ColumnType::Text | ColumnType::Ascii);
             ensure!(is_text, "--prefix needs text, but key column {column} is {}", column.ty);
-            if key.is_some() {
+            if key.is_some() || !prefix.is_empty() {
                 let end = prefix_end(prefix).map_or(Bound::Unbounded, Bound::Excluded);
                 scan = scan.range::<String>((Bound::Included(prefix.clone()), end));
             }
@@ -91,27 +91,15 @@ impl ScanArgs {
         if self.reverse {
             scan = scan.reversed();
         }
-        if let Some(limit) = self.limit.filter(|_| !self.filters_rows()) {
+        if let Some(limit) = self.limit.filter(|_| !self.conflicts) {
             scan = scan.limit(limit);
         }
         Ok(scan)
     }
 
-    /// Returns the prefix if it is one of the partition key. That is hashed, so no range holds its rows.
-    fn partition_prefix(&self) -> Option<&str> {
-        self.prefix.as_deref().filter(|_| self.partition.is_none())
-    }
-
-    /// Returns whether [`Self::selects`] may omit rows.
-    fn filters_rows(&self) -> bool {
-        self.conflicts || self.partition_prefix().is_some()
-    }
-
     /// Returns whether the siblings of a key, of which there is at least one, are to be printed.
     fn selects(&self, siblings: &[ScanRow<CqlRow>]) -> bool {
-        let key = siblings[0].key.first().and_then(|value| value.as_str()).unwrap_or_default();
-        (!self.conflicts || siblings.len() > 1 || siblings[0].has_concurrent_deletion)
-            && self.partition_prefix().is_none_or(|prefix| key.starts_with(prefix))
+        !self.conflicts || siblings.len() > 1 || siblings[0].has_concurrent_deletion
     }
 
     fn line(&self, row: &ScanRow<CqlRow>, schema: &TableSchema) -> String {
@@ -145,7 +133,7 @@ pub struct ScanArgs {
     #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     pub partition: Option<String>,
     /// List only keys that start with this text. With --partition it applies to the next key column, and only those
-    /// rows are read; otherwise the whole table is scanned
+    /// rows are read; otherwise the whole table is scanned, unless the key has an index
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub prefix: Option<String>,
     /// List only keys that have concurrent values (siblings), or a value and a concurrent deletion

@@ -94,6 +94,11 @@ fn scan_lists_by_prefix_and_by_conflict() {
             "{options}"
         );
     }
+    let (_, scanned, warning) = run(&node, "scan --prefix a/");
+    execute(&node, warning.trim_end().rsplit_once("run ").expect("the warning ends with a statement").1);
+    let (status, out, err) = run(&node, "scan --prefix a/");
+    assert_eq!((status, out, err.contains("whole table")), (0, scanned, false));
+
     assert!(run(&node, "scan --partition a --prefix b").2.contains("no column is left"));
 }
 

@@ -14,7 +14,7 @@ use dunlin_types::display::listed;
 use std::borrow::Cow;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 
-/// Bounds on the first clustering column that a key leaves out: each an operator and a value.
+/// Bounds on the first key column that a key leaves out: each an operator and a value.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ClusteringBounds(Vec<(&'static str, CqlValue)>);
 
@@ -32,6 +32,15 @@ impl ClusteringBounds {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
+
+    /// Returns the relations on `column`; none without it.
+    fn relations(&self, column: Option<&ColumnSchema>) -> impl Iterator<Item = Result<String, TypeError>> {
+        self.0.iter().filter_map(move |(operator, value)| Some(relation(column?, operator, value)))
+    }
+}
+
+fn relation(column: &ColumnSchema, operator: &str, value: &CqlValue) -> Result<String, TypeError> {
+    value.clone().into_term(&column.ty).map(|term| format!("{column} {operator} {term}"))
 }
 
 /// Checks that the number of values in `key` is within `allowed`.
@@ -63,11 +72,8 @@ pub(super) fn slice_condition(
 ) -> Result<String, ClientError> {
     let columns = schema.primary_key();
     check_key(schema, prefix, schema.partition_key().len()..columns.len() + usize::from(bounds.is_empty()))?;
-    let relation = |column: &ColumnSchema, operator: &str, value: &CqlValue| {
-        value.clone().into_term(&column.ty).map(|term| format!("{column} {operator} {term}"))
-    };
     let equal = columns.iter().zip(prefix.iter()).map(|(column, value)| relation(column, "=", value));
-    let bounded = bounds.0.iter().map(|(operator, value)| relation(&columns[prefix.len()], operator, value));
+    let bounded = bounds.relations(columns.get(prefix.len()));
     Ok(equal.chain(bounded).collect::<Result<Vec<_>, _>>()?.join(" AND "))
 }
 
@@ -80,12 +86,13 @@ pub(super) struct RowScope {
     pub tokens: Option<RangeInclusive<i64>>,
 }
 
-/// Returns the `WHERE` clause of a slice or a token range with a leading space, or nothing for a whole table.
+/// Returns the `WHERE` clause of a scope with a leading space, or nothing for a whole table.
 pub(super) fn where_clause(schema: &TableSchema, scope: &RowScope) -> Result<String, ClientError> {
     let RowScope { prefix, bounds, tokens } = scope;
     let mut relations = Vec::new();
-    if prefix.is_some() || !bounds.is_empty() {
-        relations.push(slice_condition(schema, prefix.as_ref().unwrap_or(&CqlKey::default()), bounds)?);
+    match prefix {
+        Some(prefix) => relations.push(slice_condition(schema, prefix, bounds)?),
+        None => relations = bounds.relations(schema.primary_key().first()).collect::<Result<_, _>>()?,
     }
     if let Some(range) = tokens {
         let token = format!("TOKEN({})", listed(schema.partition_key()));

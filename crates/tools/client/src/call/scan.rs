@@ -68,6 +68,9 @@ impl ScanCall {
 
     /// Restricts a slice to a range of the first clustering column that its prefix leaves out. The bounds
     /// compare values, whatever the column's clustering order.
+    ///
+    /// For a scan, it is a range of the first partition key column. The nodes then read the whole table, unless that column
+    /// has an index.
     pub fn range<V: Into<CqlValue> + Clone>(mut self, range: impl RangeBounds<V>) -> ScanCall {
         self.scope.bounds = ClusteringBounds::new(range);
         self
@@ -141,7 +144,15 @@ impl ScanCall {
         let ended = self.limit == Some(0);
         let scan = Arc::new(self);
         let fetch: FetchPage<T> = Box::new(move |page| Box::pin(scan.clone().fetch(page, decode)));
-        RowStream { fetch, buffered: Vec::new().into_iter(), page, ended, fallbacks: 0, fetching: None }
+        RowStream {
+            fetch,
+            buffered: Vec::new().into_iter(),
+            page,
+            ended,
+            fallbacks: 0,
+            warnings: Vec::new(),
+            fetching: None,
+        }
     }
 
     async fn fetch<T>(
@@ -189,7 +200,7 @@ impl ScanCall {
                 rows.push(ScanRow { key, value, ttl, context, has_concurrent_deletion: false });
             }
         }
-        Ok(FetchedPage { rows, next, fallbacks })
+        Ok(FetchedPage { rows, next, fallbacks, warnings: reply.warnings })
     }
 
     fn statement(&self, schema: &TableSchema, page: Option<&PageToken>) -> Result<String, ClientError> {
@@ -198,9 +209,11 @@ impl ScanCall {
         let order = if self.is_reversed { reversed_order(schema) } else { String::new() };
         // The page token tracks how much of the limit remains.
         let limit = self.limit.map(|rows| format!(" LIMIT {rows}")).unwrap_or_default();
+        let is_filtered = self.scope.prefix.is_none() && !self.scope.bounds.is_empty();
+        let filtering = if is_filtered { " ALLOW FILTERING" } else { "" };
         let page = page.map(|page| Bindable::Given(page.to_string()));
         let using = UsingOptions { page, ..self.using.clone() };
-        Ok(format!("SELECT {selectors} FROM {}{condition}{order}{limit}{using}", self.table))
+        Ok(format!("SELECT {selectors} FROM {}{condition}{order}{limit}{filtering}{using}", self.table))
     }
 }
 
@@ -236,6 +249,7 @@ struct FetchedPage<T> {
     rows: Vec<ScanRow<T>>,
     next: Option<PageToken>,
     fallbacks: u32,
+    warnings: Vec<String>,
 }
 
 type PageFuture<T> = BoxFuture<'static, Result<FetchedPage<T>, ClientError>>;
@@ -254,6 +268,7 @@ pub struct RowStream<T = CqlValue> {
     /// No page follows the buffered rows.
     ended: bool,
     fallbacks: u32,
+    warnings: Vec<String>,
     fetching: Option<PageFuture<T>>,
 }
 
@@ -266,6 +281,11 @@ impl<T: Unpin + 'static> RowStream<T> {
     /// Returns the greatest [`StatementReply::fallbacks`] of the pages so far.
     pub fn fallbacks(&self) -> u32 {
         self.fallbacks
+    }
+
+    /// Returns the node's warnings about the last page that had any.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// Returns the token for resuming after the current page, or `None` at the end of the table. Consume the
@@ -298,6 +318,9 @@ impl<T: Unpin + 'static> Stream for RowStream<T> {
             match fetched {
                 Ok(page) => {
                     rows.fallbacks = rows.fallbacks.max(page.fallbacks);
+                    if !page.warnings.is_empty() {
+                        rows.warnings = page.warnings;
+                    }
                     rows.ended = page.next.is_none();
                     (rows.buffered, rows.page) = (page.rows.into_iter(), page.next);
                 }

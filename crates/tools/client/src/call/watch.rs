@@ -66,6 +66,8 @@ impl WatchCall {
 
     /// Follows only a range of the first clustering column that [`Self::key`] leaves out.
     pub fn range<V: Into<CqlValue> + Clone>(mut self, range: impl RangeBounds<V>) -> WatchCall {
+        // Only a slice can be watched in a range, so a table gets an empty key, which is rejected.
+        self.scope.prefix.get_or_insert_default();
         self.scope.bounds = ClusteringBounds::new(range);
         self
     }
