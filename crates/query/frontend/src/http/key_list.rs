@@ -164,3 +164,21 @@ impl HttpStatement for RunStatement {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adjacent_keys_that_differ_only_in_their_last_column_share_a_statement() {
+        let lengths = |keys: &str, run_max, total_max| {
+            let key = |key: &str| Vec::from_iter(key.bytes().map(|value| Bytes::from(vec![value])));
+            let keys = Vec::from_iter(keys.split(' ').map(key));
+            Vec::from_iter(next_runs(&keys, run_max, total_max).iter().map(|run| run.len()))
+        };
+        assert_eq!(lengths("c a b a d", 9, 2), [5]);
+        assert_eq!(lengths("c a b a d", 2, 4), [2, 2]);
+        assert_eq!(lengths("a2 a1 b1 a3 a4 a5", 9, 9), [2, 1, 3]);
+        assert_eq!(lengths("a2 a1 b1 a3 a4 a5", 9, 5), [2, 1]);
+    }
+}
