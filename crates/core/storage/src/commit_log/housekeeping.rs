@@ -98,16 +98,15 @@ impl CommitLog {
         Ok(true)
     }
 
-    /// Returns whether to preallocate a file for the next segment: none exists, the current segment is a
-    /// quarter full, and most of its frames were synced, and short on average.
+    /// Returns whether to preallocate a file for the next segment: none exists, short frames have filled a quarter of the
+    /// current segment, and most of its frames were synced.
     pub(super) fn needs_spare_segment(&self) -> bool {
         let writer = self.writer.lock();
         let used = writer.segments.back().map_or(0, |s| s.end - s.base);
         writer.spares.is_empty()
             && self.options.spares_max > 0
-            && used >= self.options.segment_bytes / 4
+            && used - writer.long_frame_bytes >= self.options.segment_bytes / 4
             && writer.frames_synced > writer.frames_buffered
-            && used / (writer.frames_synced + writer.frames_buffered) < segment::LONG_FRAME_BYTES
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]

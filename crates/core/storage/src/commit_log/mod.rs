@@ -136,6 +136,7 @@ impl CommitLog {
                 batch: 0,
                 frames_synced: 0,
                 frames_buffered: 0,
+                long_frame_bytes: 0,
             }),
             appender: Padded(Mutex::new(Appender::new(end, base))),
             group: Group::default(),

@@ -56,6 +56,8 @@ pub(super) struct LogWriter {
     /// rest.
     pub(super) frames_synced: u64,
     pub(super) frames_buffered: u64,
+    /// Size of this segment's frames that have at least [`LONG_FRAME_BYTES`](super::segment::LONG_FRAME_BYTES).
+    pub(super) long_frame_bytes: u64,
 }
 
 impl Appender {

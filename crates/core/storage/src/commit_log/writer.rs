@@ -191,6 +191,7 @@ impl CommitLog {
         writer.chain = chain;
         writer.frames_synced = 0;
         writer.frames_buffered = 0;
+        writer.long_frame_bytes = 0;
         self.counters.lock().segments_reused += u64::from(spare.is_some());
         self.record_frame(writer, &frame, synced, blocks.len() as u64, durability == Durability::Synced);
         self.advance_durable(writer);
@@ -222,6 +223,10 @@ impl CommitLog {
         if frame.records > 0 {
             writer.records_end = end;
         }
+        if end - frame.start >= segment::LONG_FRAME_BYTES {
+            writer.long_frame_bytes += end - frame.start;
+        }
+
         self.written.store(end, Ordering::Release);
         *(if single_write { &mut writer.frames_synced } else { &mut writer.frames_buffered }) += 1;
         self.count_segments(writer);
