@@ -6,7 +6,7 @@ use crate::memtable::{BatchCursor, ChunkPool, Memtable, MemtableCursor, Memtable
 use crate::terms::TermExtractor;
 use bytes::Bytes;
 use dunlin_types::record::raw::latest_value;
-use dunlin_types::record::row::{RawRow, Row, RowCell, encode_insert};
+use dunlin_types::record::row::{RawRow, Row, RowCell};
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::schema::IndexId;
 use dunlin_types::{
@@ -200,11 +200,8 @@ fn sibling(counter: u64, replaced: u64, bytes: usize) -> Record {
     if replaced > 0 {
         context.add_dot(dot(replaced));
     }
-    Record::Siblings(SiblingSet::detached(
-        &context,
-        dot(counter),
-        encode_insert(Micros(counter), None, &vec![7; bytes]),
-    ))
+    let value = RecordValue { written: Micros(counter), expires: None, data: Some(vec![7; bytes].into()) };
+    Record::Siblings(SiblingSet::detached(&context, dot(counter), value))
 }
 
 fn shared(memtable: &Memtable) -> Bytes {

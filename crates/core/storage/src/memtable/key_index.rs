@@ -174,7 +174,7 @@ mod tests {
         fn finds_the_place_of_a_key_as_a_sorted_map_does(keys in vec(vec(0..2u8, 1..12), 2..400)) {
             let (mut arena, pool) = (Arena::default(), ChunkPool::new(0));
             let view = RecordView::parse(&Record::Siblings(Default::default()).to_bytes()).unwrap();
-            let store = |key: &Vec<u8>| arena.push(&pool, Default::default(), key, &[], 0).unwrap();
+            let store = |key: &Vec<u8>| arena.push(&pool, Default::default(), key, &[]).unwrap();
             let addresses: Vec<_> = keys.iter().map(store).collect();
             let mut index = KeyIndex::new(&arena, addresses[0], &view);
             let mut model = BTreeMap::from([(&keys[0], addresses[0])]);
