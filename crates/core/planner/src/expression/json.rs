@@ -421,19 +421,21 @@ fn string(text: &str) -> String {
     out + "\""
 }
 
-fn escape(text: &str, out: &mut String) {
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => out.extend(['\\', c]),
-            '\u{8}' => *out += "\\b",
-            '\t' => *out += "\\t",
-            '\n' => *out += "\\n",
-            '\u{c}' => *out += "\\f",
-            '\r' => *out += "\\r",
-            ..' ' => write!(out, "\\u{:04X}", u32::from(c)).expect("writing to a string cannot fail"),
-            _ => out.push(c),
+fn escape(mut text: &str, out: &mut String) {
+    while let Some(at) = text.bytes().position(|byte| matches!(byte, b'"' | b'\\' | ..b' ')) {
+        out.push_str(&text[..at]);
+        match text.as_bytes()[at] {
+            b'\x08' => *out += "\\b",
+            b'\t' => *out += "\\t",
+            b'\n' => *out += "\\n",
+            b'\x0c' => *out += "\\f",
+            b'\r' => *out += "\\r",
+            byte @ ..b' ' => write!(out, "\\u{byte:04X}").expect("writing to a string cannot fail"),
+            byte => out.extend(['\\', byte.into()]),
         }
+        text = &text[at + 1..];
     }
+    out.push_str(text);
 }
 
 /// Returns the result of `CAST(value AS text)`.

@@ -24,6 +24,7 @@ use dunlin_types::record::DOCUMENT_OBJECT as OBJECT;
 use dunlin_types::schema::ColumnDef;
 use serde_json::Value;
 use serde_json::value::RawValue;
+use std::borrow::Cow;
 
 const ROOT: &str = "/";
 
@@ -54,7 +55,7 @@ fn path_of(pointer: Option<&[u8]>) -> PlanResult<String> {
 
 /// Returns the number of names in a path.
 fn depth(path: &str) -> usize {
-    path.matches('/').count().saturating_sub(1)
+    path.bytes().filter(|byte| *byte == b'/').count().saturating_sub(1)
 }
 
 fn check_depth(path: &str) -> PlanResult<()> {
@@ -69,14 +70,20 @@ fn check_depth(path: &str) -> PlanResult<()> {
 
 /// Returns valid JSON on one line, without white space and with the fewest escapes. Libraries differ in both, which
 /// must not make their values conflict.
-fn compact(mut json: &str) -> String {
+fn compact(mut json: &str) -> Cow<'_, str> {
+    // A single token has no white space outside its quotes.
+    json = json.trim_ascii();
+    if !json.starts_with(['[', '{']) && !json.contains('\\') {
+        return json.into();
+    }
+
     let mut out = String::with_capacity(json.len());
     loop {
         let (tokens, rest) = json.split_at(json.find('"').unwrap_or(json.len()));
         out.extend(tokens.split_ascii_whitespace());
         let Some(Ok(string)) = serde_json::Deserializer::from_str(rest).into_iter::<&RawValue>().next()
         else {
-            return out;
+            return out.into();
         };
         let string = string.get();
         // A lone surrogate is no text, and stays as it is.

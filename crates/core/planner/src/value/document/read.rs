@@ -150,8 +150,12 @@ fn write_member(mut members: &[(&str, &str)], length: usize, out: &mut String) {
         members.chunk_by(|one, other| name_at(one.0, length) == name_at(other.0, length)).enumerate()
     {
         let name = name_at(member[0].0, length);
-        let quoted = json!(name.replace("~1", "/").replace("~0", "~")).to_string();
-        out.extend([if at == 0 { "" } else { "," }, &quoted, ":"]);
+        out.push_str(if at == 0 { "" } else { "," });
+        if name.bytes().any(|byte| matches!(byte, b'~' | b'"' | b'\\' | ..b' ')) {
+            out.extend([&json!(name.replace("~1", "/").replace("~0", "~")).to_string(), ":"]);
+        } else {
+            out.extend(["\"", name, "\":"]);
+        }
         write_member(member, length + name.len() + 1, out);
     }
     out.push('}');
@@ -159,5 +163,6 @@ fn write_member(mut members: &[(&str, &str)], length: usize, out: &mut String) {
 
 /// Returns the escaped name that begins at an offset of a path.
 fn name_at(path: &str, offset: usize) -> &str {
-    path[offset..].split('/').next().unwrap_or_default()
+    let rest = &path[offset..];
+    &rest[..rest.bytes().position(|byte| byte == b'/').unwrap_or(rest.len())]
 }
