@@ -50,8 +50,7 @@ pub(super) fn build(profile: Profile<'_>) -> Result<PathBuf> {
         Profile::Generate(path) => (format!("-Cprofile-generate={}", path.display()), "lto='thin'", &[][..]),
         Profile::Use(path) => (format!("-Cprofile-use={}", path.display()), "lto='thin'", &[][..]),
     };
-    // A node aborts on a panic anyway.
-    for setting in [lto, "package.dunlin-cli.codegen-units=1", "panic='abort'"] {
+    for setting in [lto, "package.dunlin-cli.codegen-units=1"] {
         build.arg(format!("--config=profile.release.{setting}"));
     }
     for (level, names) in OPTIMISED_MORE {
