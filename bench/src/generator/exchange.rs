@@ -55,7 +55,7 @@ impl Exchange {
     }
 
     /// Classifies a whole response. One that is neither expected nor the report of a failure is an error.
-    pub(super) fn judge(&self, response: &[u8]) -> Result<Outcome> {
+    pub(super) fn check(&self, response: &[u8]) -> Result<Outcome> {
         if response.starts_with(self.start) && self.ends.iter().any(|end| response.ends_with(end)) {
             return Ok(Outcome::Succeeded);
         }
@@ -149,13 +149,13 @@ mod tests {
 
     #[test]
     fn get_succeeds_only_with_the_whole_value() {
-        let judge = |response: &str| Exchange::http_get("/k", b"tea").judge(response.as_bytes()).ok();
+        let check = |response: &str| Exchange::http_get("/k", b"tea").check(response.as_bytes()).ok();
 
-        assert_eq!(judge("HTTP/1.1 200 OK\r\n\r\ntea"), Some(Outcome::Succeeded));
-        assert_eq!(judge("HTTP/1.1 504 "), Some(Outcome::Failed("HTTP/1.1 504 ".to_owned())));
+        assert_eq!(check("HTTP/1.1 200 OK\r\n\r\ntea"), Some(Outcome::Succeeded));
+        assert_eq!(check("HTTP/1.1 504 "), Some(Outcome::Failed("HTTP/1.1 504 ".to_owned())));
         for wrong in ["HTTP/1.1 200 OK\r\n\r\nea", "HTTP/1.1 200 OK\r\n\r\nstea", "HTTP/1.1 404 \r\n\r\ntea"]
         {
-            assert_eq!(judge(wrong), None, "{wrong}");
+            assert_eq!(check(wrong), None, "{wrong}");
         }
     }
 }

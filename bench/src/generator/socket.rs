@@ -64,9 +64,9 @@ impl ClientSocket {
             let used_bytes = grpc.receive(input)?;
             self.input.copy_within(used_bytes..self.received_bytes, 0);
             self.received_bytes -= used_bytes;
-            outcome = grpc.take_response().map(|response| exchange.judge(response)).transpose()?;
+            outcome = grpc.take_response().map(|response| exchange.check(response)).transpose()?;
         } else if exchange.framing.is_complete(input)? {
-            outcome = Some(exchange.judge(input)?);
+            outcome = Some(exchange.check(input)?);
             (self.received_bytes, self.unsent_bytes) = (0, 0);
         }
         self.write(&exchange.request)?;
