@@ -2,7 +2,6 @@
 
 use super::redundant::{KnownRedundant, REDUNDANT_FROM_BYTES, VersionId};
 use crate::LogPosition;
-
 use crate::error::EngineError;
 use crate::memtable::TokenEntries;
 use crate::options::ReadMode;

@@ -190,7 +190,6 @@ fn merge_entry(
     };
 
     header.positions.changed = positions.changed;
-
     let moved = if new.len() > header.capacity as usize {
         let full = EngineError::Overloaded { bytes: arena.bytes() };
         arena.push(pool, header.positions, key, new).ok_or(full)?

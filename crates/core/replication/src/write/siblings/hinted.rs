@@ -90,19 +90,13 @@ impl Coordinator {
                 record,
                 is_counted: false,
             };
-            let stored = self.hints.add_synced(core, &others, &hint).await;
-            require_durable_hint(stored, level)?;
+            require_durable_hint(self.hints.add_synced(core, &others, &hint).await, level)?;
             0
         } else {
             count(&core.stats.writes);
             let kind = WriteKind::SloppySiblings { request, mark };
-            let mut fanout = WriteFanout::new(
-                self,
-                Arc::clone(target),
-                (key, RecordBytes::from_record(&record)),
-                kind,
-                deadline,
-            );
+            let record = RecordBytes::from_record(&record);
+            let mut fanout = WriteFanout::new(self, Arc::clone(target), (key, record), kind, deadline);
             fanout.run().await?;
             fanout.fallbacks()
         };
