@@ -8,13 +8,15 @@ use dunlin_peers::view::View;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::hints::QueueTarget::Node;
 use dunlin_replication::hints::{HintConfig, HintStore};
+use dunlin_testcluster::wide_table::{set, suffix};
 use dunlin_testcluster::{EditWrite, RequestTestCluster, host, key, member, text_table, visible_values};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::network::LinkState;
 use dunlin_testkit::time::time_of;
 use dunlin_types::error::WriteApplied;
+use dunlin_types::mutation::ChangeKind;
 use dunlin_types::schema::{ConflictMode, Replication};
-use dunlin_types::{Consistency, ErrorCode, Key, ReplicaOutcome};
+use dunlin_types::{Consistency, Context, ErrorCode, Key, KeyRef, Record, ReplicaOutcome};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -103,6 +105,48 @@ fn fallback_replicas_meet_the_level_and_deliver_their_hints() {
             }
         });
     }
+}
+
+/// A read before a write takes the time of hints from fallback replicas, and only the coordinating replica stores it.
+#[test]
+fn hint_of_a_write_beside_a_sibling_has_the_noted_time_of_hints() {
+    let cluster = RequestTestCluster::sloppy(6, 3);
+    let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+    let stored = |node: usize| cluster.nodes[node].store.peek(&key);
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key, "old", Consistency::All)).await.unwrap();
+        let Some(Record::Siblings(mut noted)) = stored(0) else { panic!("no row") };
+        noted.note_hinted(noted.written_max());
+        let at = KeyRef::new(cluster.siblings.id, cluster.layout.token(&text_table(), &key), &key);
+        cluster.nodes[0].store.load(at, &Record::Siblings(noted));
+
+        take_down(&cluster, &[2]);
+        cluster.put(0, cluster.blind_write(&key, "new", Consistency::All)).await.unwrap();
+        hand_off(&cluster).await;
+        assert_eq!(cluster.stored_values(2, &key), ["new", "old"]);
+        assert_eq!(stored(2), stored(0));
+    });
+}
+
+/// The record of a partial write does not include its client's context, so its hint must not either.
+#[test]
+fn hint_of_a_partial_write_covers_no_more_than_its_record() {
+    let cluster = RequestTestCluster::sloppy(3, 3).with_wide_table(ConflictMode::Siblings);
+    let stored = |node: usize| cluster.nodes[node].store.contents(cluster.rows.id);
+    cluster.sim.run(async {
+        let deletion = cluster.mutate("p", [ChangeKind::DeleteRow { row: suffix(1) }.into()]);
+        let deletion =
+            PutRequest { consistency: Consistency::All, ..deletion.with_context(Some(Context::new())) };
+        cluster.put(0, deletion).await.unwrap();
+
+        take_down(&cluster, &[2]);
+        let mut noted = Context::new();
+        noted.note_hinted(cluster.wall());
+        cluster.put(0, cluster.mutate("p", [set(1, 1, "new")]).with_context(Some(noted))).await.unwrap();
+        hand_off(&cluster).await;
+        assert_eq!(cluster.stored_texts(2), ["new"]);
+        assert_eq!(stored(2), stored(0));
+    });
 }
 
 #[test]

@@ -161,9 +161,14 @@ fn detached_for_hints(
         if let Version::New(dots) = version {
             context.add_interval(dots);
         }
-        let covers_stamp =
-            set.values().iter().any(|(other, value)| value.is_stamp() && context.covers(*other));
-        Some(if covers_stamp { set.clone() } else { SiblingSet::detached(&context, dot, value.clone()) })
+        // The read before the write may have brought this note from a fallback replica, so no other hint has it.
+        if let Some(time) = set.seen().clone().take_hinted() {
+            context.note_hinted(time);
+        }
+        // The record of a partial write does not include its client's context.
+        let exceeds_record = !set.seen().covers_all(&context)
+            || set.values().iter().any(|(other, value)| value.is_stamp() && context.covers(*other));
+        Some(if exceeds_record { set.clone() } else { SiblingSet::detached(&context, dot, value.clone()) })
     };
     Some(RecordBytes::from_record(&write.join(write.rows.iter().map(detached).collect::<Option<_>>()?)))
 }
