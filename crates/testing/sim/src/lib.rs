@@ -22,6 +22,7 @@ mod merging_options;
 mod native;
 pub mod options;
 pub mod oracle;
+mod pages;
 mod paxos_options;
 mod place_options;
 pub mod planted;

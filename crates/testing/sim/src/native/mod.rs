@@ -8,10 +8,11 @@ mod response;
 
 pub use connection::{PASSWORD, ROLE, SimClientPort};
 
+use crate::pages::join_pages;
 use bytes::Bytes;
 use connection::DriverConnection;
 use dunlin_check::oracle::TableMode;
-use dunlin_cql::{Body, CqlReply};
+use dunlin_cql::CqlReply;
 use dunlin_native::ProtocolVersion;
 use dunlin_native::request::opcode;
 use dunlin_native::wire::{put_bytes, put_int};
@@ -74,20 +75,20 @@ impl Driver {
                     }
                 }
                 // A watch has no last page.
-                DriverResponse::Page(rows, _) if text.starts_with("WATCH") => {
+                DriverResponse::Page(page, _) if text.starts_with("WATCH") => {
                     world.trace_event("watch page received by a native driver", &[]);
-                    return CqlReply::rows(Vec::new(), rows);
+                    return page;
                 }
-                DriverResponse::Page(rows, state) => {
+                DriverResponse::Page(page, state) => {
                     world.trace_event("native: next page fetched", &[]);
-                    earlier.extend(rows);
+                    earlier.push(page);
                     request.page = Some(state);
                 }
                 response => {
                     world.trace_event("native: response received", &[]);
-                    let mut reply = response.into_reply();
-                    if let Body::Rows { rows, .. } = &mut reply.body {
-                        rows.splice(..0, earlier);
+                    let reply = join_pages(earlier, response.into_reply());
+                    if reply.field("fallbacks").is_some() {
+                        world.trace_event("native: fallbacks answered", &[]);
                     }
                     return reply;
                 }

@@ -20,8 +20,8 @@ pub(super) enum DriverResponse {
     Authenticate,
     Prepared(Bytes),
     Unprepared(Bytes),
-    /// One page of rows, with the paging state for the next page.
-    Page(Vec<Vec<ReplyCell>>, Bytes),
+    /// A page of rows that is not the last, with the paging state for the next page.
+    Page(CqlReply, Bytes),
     /// Final response to a statement.
     Reply(CqlReply),
 }
@@ -36,9 +36,7 @@ impl DriverResponse {
         } else {
             body
         });
-        if has(flags::WARNING) {
-            reader.string_list("warnings")?;
-        }
+        let warnings = if has(flags::WARNING) { reader.string_list("warnings")? } else { Vec::new() };
         let payload = if has(flags::PAYLOAD) { reader.bytes_map("payload")?.pop() } else { None };
         let response = match opcode {
             0x00 => error(reader)?,
@@ -51,16 +49,28 @@ impl DriverResponse {
             },
             _ => return Err(Malformed("opcode")),
         };
-        Ok(match (response, payload) {
-            (DriverResponse::Reply(reply), Some((key, Some(time)))) if key == "dunlin.writetime" => {
+        let response = match payload {
+            Some((key, Some(time))) if key == "dunlin.writetime" => {
                 let bytes = time[..].try_into().map_err(|_| Malformed("write time"))?;
-                DriverResponse::Reply(reply.with("writetime", u64::from_be_bytes(bytes).to_string()))
+                response.with("writetime", &u64::from_be_bytes(bytes).to_string())
             }
-            (DriverResponse::Reply(reply), Some((_, Some(context)))) => {
-                DriverResponse::Reply(reply.with("context", String::from_utf8_lossy(&context)))
-            }
-            (response, _) => response,
+            Some((_, Some(context))) => response.with("context", &String::from_utf8_lossy(&context)),
+            _ => response,
+        };
+        let fallbacks = warnings.iter().find_map(|text| text.strip_prefix("fallbacks=")?.split_once(':'));
+        Ok(match fallbacks {
+            Some((count, _)) => response.with("fallbacks", count),
+            None => response,
         })
+    }
+
+    /// Adds a field of the text protocol, if this is a response to a statement.
+    fn with(self, name: &'static str, value: &str) -> DriverResponse {
+        match self {
+            DriverResponse::Page(page, state) => DriverResponse::Page(page.with(name, value), state),
+            DriverResponse::Reply(reply) => DriverResponse::Reply(reply.with(name, value)),
+            other => other,
+        }
     }
 
     pub fn into_reply(self) -> CqlReply {
@@ -100,7 +110,7 @@ fn rows(reader: &mut BodyReader) -> DriverDecodeResult {
         rows.push(types.iter().map(cell).collect::<Result<_, _>>()?);
     }
     Ok(match page {
-        Some(state) => DriverResponse::Page(rows, state),
+        Some(state) => DriverResponse::Page(CqlReply::rows(columns, rows), state),
         // A write with a context returns its new context as a single row.
         None if columns == ["context"] => DriverResponse::Reply(match rows[0][0].to_text() {
             Some(context) => CqlReply::ok_with("context", context),

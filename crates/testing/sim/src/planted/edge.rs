@@ -3,7 +3,7 @@
 
 use crate::bug::Bug;
 use crate::table_options::{KEYSPACE, TABLE};
-use dunlin_cql::{Body, CqlReply, ReplyCell};
+use dunlin_cql::{Body, CqlReply};
 use dunlin_node::{Node, Worker};
 use dunlin_testkit::executor::{MachineId, SimWorld};
 
@@ -59,9 +59,12 @@ pub async fn execute(
 }
 
 /// Alters a page that follows the rows `earlier`, if [`Bug::PageRepeatsRow`] is planted.
-pub fn alter_page(bug: Option<Bug>, earlier: &[Vec<ReplyCell>], page: &mut Vec<Vec<ReplyCell>>) {
-    if bug == Some(Bug::PageRepeatsRow) {
-        page.splice(..0, earlier.last().cloned());
+pub fn alter_page(bug: Option<Bug>, previous: Option<&CqlReply>, page: &mut CqlReply) {
+    if bug == Some(Bug::PageRepeatsRow)
+        && let Some(Body::Rows { rows: earlier, .. }) = previous.map(|previous| &previous.body)
+        && let Body::Rows { rows, .. } = &mut page.body
+    {
+        rows.splice(..0, earlier.last().cloned());
     }
 }
 

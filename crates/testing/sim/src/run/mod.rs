@@ -8,7 +8,6 @@ pub use plan::SimPlan;
 use crate::cluster::{SERVED_ROLLED_BACK, SimCluster};
 use crate::large::LargeRunStep;
 use crate::log_check::WarningCollector;
-use crate::options::Protocols;
 use crate::oracle::documents::check_documents;
 use crate::oracle::linearizability::check_serial;
 use crate::oracle::places::check_places;
@@ -152,10 +151,9 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
             reads.retain(|read| read.completed < window.start || read.invoked > window.end);
         }
     }
-    // Text clients of the main table record which requests fallbacks answered.
-    let sloppy = plan.options.sloppy && plan.options.clients_use != Protocols::Text;
+    // The clients of the main table record which requests fallbacks answered.
     let [exact, terms] =
-        [HEALTHY_CLOCK_SKEW_MAX, plan.clock_skew_max()].map(|skew| plan.assumptions(&cluster, skew, sloppy));
+        [HEALTHY_CLOCK_SKEW_MAX, plan.clock_skew_max()].map(|skew| plan.assumptions(&cluster, skew, false));
     let (found, checked) = match cluster.wrong_time() {
         Some(wrong) => check_around(&history, wrong, [exact, terms], end.as_ref()),
         None => check(&history, terms, end.as_ref()),

@@ -2,8 +2,9 @@
 
 use crate::bug::Bug;
 use crate::native::PASSWORD;
+use crate::pages::join_pages;
 use crate::planted::edge;
-use dunlin_cql::{Body, CqlReply};
+use dunlin_cql::CqlReply;
 use dunlin_node::Worker;
 use dunlin_types::schema::role::SUPERUSER;
 
@@ -25,21 +26,13 @@ pub(super) async fn execute_in_session(
         }
     }
     let (mut statement, mut earlier) = (text.to_owned(), Vec::new());
-    let mut fallbacks = None;
     loop {
         let mut reply = session.execute(&statement).await;
-        let page = reply.field("page").filter(|_| page_rows.is_some()).map(str::to_owned);
-        fallbacks = reply.field("fallbacks").map(str::to_owned).or(fallbacks);
-        let Body::Rows { rows, .. } = &mut reply.body else { return reply };
-        edge::alter_page(planted, &earlier, rows);
-        earlier.append(rows);
-        let Some(page) = page else {
-            *rows = earlier;
-            return match fallbacks {
-                Some(count) => reply.with("fallbacks", count),
-                None => reply,
-            };
+        edge::alter_page(planted, earlier.last(), &mut reply);
+        let Some(page) = reply.field("page").filter(|_| page_rows.is_some()) else {
+            return join_pages(earlier, reply);
         };
         statement = format!("{} AND PAGE '{page}';", text.trim_end_matches(';'));
+        earlier.push(reply);
     }
 }

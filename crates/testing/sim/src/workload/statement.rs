@@ -321,7 +321,7 @@ pub(super) fn scan_result(reply: &CqlReply) -> Result<Option<BTreeMap<KeyId, Vec
     Ok(Some(shown))
 }
 
-/// Returns whether a reply of the text protocol reports that fallbacks answered.
+/// Returns whether a reply reports that fallbacks answered.
 pub(super) fn used_fallbacks(reply: &CqlReply) -> bool {
     reply.field("fallbacks").is_some()
 }

@@ -3,7 +3,7 @@
 use super::script;
 use dunlin_check::oracle::TableMode;
 use dunlin_sim::fault::{PlannedFault, SimFault};
-use dunlin_sim::options::SimOptions;
+use dunlin_sim::options::{Protocols, SimOptions};
 use dunlin_sim::run::{SimPlan, SimReport, run};
 use dunlin_types::time::{Nanos, SECOND};
 
@@ -44,6 +44,25 @@ fn carts_go_on_deterministically_beside_three_half_broken_nodes() {
         SimFault::ThinLink { group: 1 << 2, bytes_per_second: 4000, lasts: DURATION },
     ];
     assert_eq!(assert_carts_go_on(5, &faults).hash, assert_carts_go_on(5, &faults).hash);
+}
+
+/// The checker takes a response without `fallbacks` for one of the owners, so a driver must be told as a text client is.
+#[test]
+fn native_clients_learn_which_requests_fallbacks_answered() {
+    let options = SimOptions {
+        nodes: 4,
+        replicas: [2, 0],
+        sloppy: true,
+        clients: 6,
+        clients_use: Protocols::Both,
+        duration: DURATION,
+        ..SimOptions::draw(1, None).focused_on_availability()
+    };
+    let fault = SimFault::Split { group: 0b0011, lasts: DURATION };
+
+    let report = run(&SimPlan { options, faults: vec![PlannedFault { at: 0, fault }] });
+    assert_eq!(report.violations, []);
+    assert!(report.coverage.contains_key("native: fallbacks answered"));
 }
 
 /// Regression: a logged batch timed out beside healthy nodes, because both that were to log it were silent.
