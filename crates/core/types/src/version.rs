@@ -138,7 +138,12 @@ impl Context {
         self.advance(HINTED, time.0);
     }
 
-    /// Removes and returns the latest time that was [noted](Context::note_hinted).
+    /// Returns the latest time that was [noted](Context::note_hinted).
+    pub fn hinted(&self) -> Option<Micros> {
+        Some(self.counter(HINTED)).filter(|time| *time > 0).map(Micros)
+    }
+
+    /// Removes and returns [`Context::hinted`].
     pub fn take_hinted(&mut self) -> Option<Micros> {
         let at = self.vector.binary_search_by_key(&HINTED, |e| e.0).ok()?;
         Some(Micros(self.vector.remove(at).1))

@@ -162,7 +162,7 @@ fn detached_for_hints(
             context.add_interval(dots);
         }
         // The read before the write may have brought this note from a fallback replica, so no other hint has it.
-        if let Some(time) = set.seen().clone().take_hinted() {
+        if let Some(time) = set.seen().hinted() {
             context.note_hinted(time);
         }
         // The record of a partial write does not include its client's context.
