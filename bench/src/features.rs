@@ -47,14 +47,7 @@ impl FeaturesBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
         let cluster = BenchCluster::start(&build::release()?, work, NODES)?;
-        cluster.execute("CREATE TABLE paxos_counts (key text PRIMARY KEY, value counter)")?;
-        let mut generator = Generator::connect(&cluster.http_addresses()?, CONNECTIONS)?;
-
-        let text = String::from_utf8(random_text(KEYS + MEMBERS * MEMBER_VALUE_BYTES)?)?;
-        let (preparations, mut pairs) = workloads(&text);
-        for TimedRequests { name, exchanges, .. } in &preparations {
-            generator.run_once(exchanges).context(*name)?;
-        }
+        let (mut generator, mut pairs) = prepare(&cluster)?;
         for round in 0..=usize::from(self.rounds) {
             for (pair, turn) in (0..pairs.len()).flat_map(|pair| [(pair, 0), (pair, 1)]) {
                 let TimedRequests { name, exchanges, rate } = &mut pairs[pair][(round + turn) % 2];
@@ -75,6 +68,29 @@ impl FeaturesBench {
         }
         Ok(())
     }
+}
+
+/// Runs the workloads on a cluster, for the training of a profile-guided build.
+pub(crate) fn train(cluster: &BenchCluster) -> Result<()> {
+    let (mut generator, pairs) = prepare(cluster)?;
+    for TimedRequests { name, exchanges, .. } in pairs.as_flattened() {
+        eprintln!("training: {name}");
+        generator.run(exchanges, Duration::from_secs(1), usize::MAX).context(*name)?;
+    }
+    Ok(())
+}
+
+/// Creates the keys. Returns the connections and the pairs to compare.
+fn prepare(cluster: &BenchCluster) -> Result<(Generator, [[TimedRequests; 2]; 3])> {
+    cluster.execute("CREATE TABLE paxos_counts (key text PRIMARY KEY, value counter)")?;
+    let mut generator = Generator::connect(&cluster.http_addresses()?, CONNECTIONS)?;
+
+    let text = String::from_utf8(random_text(KEYS + MEMBERS * MEMBER_VALUE_BYTES)?)?;
+    let (preparations, pairs) = workloads(&text);
+    for TimedRequests { name, exchanges, .. } in &preparations {
+        generator.run_once(exchanges).context(*name)?;
+    }
+    Ok((generator, pairs))
 }
 
 /// Returns the requests that create the keys, and the pairs to compare. All values are parts of `text`.

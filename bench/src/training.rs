@@ -1,6 +1,6 @@
-//! The training run of a profile-guided build. Code that it never reaches is optimised for size, so it covers both
-//! protocols, both conflict modes, several workers, reads that miss the block cache, maintenance, slices,
-//! collections, conditions, counters, indexes, bulk loads, backups and streaming.
+//! The training run of a profile-guided build. Code that it never reaches is optimised for size, so it covers all three
+//! protocols, both conflict modes, large values, several workers, reads that miss the block cache, maintenance, slices,
+//! collections, documents, conditions, counters, indexes, bulk loads, backups and streaming.
 
 use crate::cluster::BenchCluster;
 use crate::data::write_csv;
@@ -44,6 +44,8 @@ pub(super) fn run(bin: &Path, work: &Path) -> Result<()> {
         eprintln!("training: {mix} over the native protocol");
         table.command(mix, "--clients 64 --connections 2 --seconds 4").read()?;
     }
+    crate::stores::train(&cluster)?;
+    crate::features::train(&cluster)?;
     crate::cassandra::train(&cluster)?;
     cluster.remove()
 }

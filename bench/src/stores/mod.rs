@@ -10,6 +10,7 @@ mod valkey;
 
 pub(crate) use pages::published_summary;
 
+use crate::cluster::BenchCluster;
 use crate::system;
 use anyhow::{Context, Result, anyhow};
 use results::{StoreResults, StoresRun};
@@ -22,6 +23,8 @@ use xtask::process::{absolute, require};
 
 const INSTALLATION: &str =
     "run `micromamba create -p DIR -c conda-forge valkey-server etcd`, and add DIR/bin to the PATH";
+/// Duration of each workload in [`train`].
+const TRAINING_DURATION: Duration = Duration::from_secs(3);
 
 /// Compare puts and gets over HTTP with Valkey and etcd, for values of 100 bytes and of 1 MB
 ///
@@ -42,6 +45,15 @@ pub struct StoresBench {
     /// Measure nothing, and write the pages again from the results in their docs/
     #[arg(long, requires = "pages", conflicts_with_all = ["rounds", "seconds"])]
     render: bool,
+}
+
+/// Runs the workloads on a cluster, for the training of a profile-guided build.
+pub(crate) fn train(cluster: &BenchCluster) -> Result<()> {
+    let mut unused = StoreResults::new(String::new());
+    SIZES.into_iter().try_for_each(|size| {
+        eprintln!("training: values of {} bytes over HTTP", size.bytes);
+        measure::all_workloads(cluster, size, TRAINING_DURATION, &mut unused)
+    })
 }
 
 fn parse_seconds(text: &str) -> Result<Duration> {
