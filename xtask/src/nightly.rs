@@ -131,7 +131,7 @@ fn macos() -> Result<()> {
     const TARGET: &str = "aarch64-apple-darwin";
     let libraries = command("rustc", &format!("--print target-libdir --target {TARGET}")).read()?;
     ensure!(Path::new(&libraries).is_dir(), "not installed: Rust for macOS (rustup target add {TARGET})");
-    let skip_c = ["CC", "AR"].map(|tool| (format!("{tool}_{}", TARGET.replace('-', "_")), "true"));
+    let skip_c = ["CC", "CXX", "AR"].map(|tool| (format!("{tool}_{}", TARGET.replace('-', "_")), "true"));
     build::cargo(&format!("check --workspace --locked --all-targets --target {TARGET}")).envs(skip_c).run()
 }
 
