@@ -3,7 +3,8 @@
 Installs the versions named below into a temporary directory, starts a cluster on free loopback addresses, and prints
 each client's results. Needs Python 3.14 (cassandra-driver and lz4 have no wheels for 3.15), cargo for the Rust drivers,
 Java 25 with Maven 3.10, Node.js 26 with npm, and for gocql Go 1.27 and the package lists of Debian 12 or newer. Spark
-also needs Java 17: Debian's, or the one in JAVA17_HOME. For Temporal, Go fetches the toolchain that it needs.
+also needs Java 17: Debian's, or the one in JAVA17_HOME. For Temporal, Go fetches the toolchain that it needs,
+and for latte, rustup does.
 DUNLIN_BIN_DIR names a directory with `dunlin` and `nodetool`; without it they are built in target/debug. With --build
 the clients are only installed.
 
@@ -80,6 +81,8 @@ UNREACHABLE = (
 
 # A load tool that takes minutes to build. Its workloads come with its sources.
 LATTE, LATTE_VERSION = "latte", "0.29.0"
+# The last Rust that compiles its dependency rune 0.13.
+LATTE_RUST = "1.99.0"
 # Large systems, which take minutes. Spark's program and versions are in spark/; Temporal runs its own tests.
 SYSTEMS = SPARK, TEMPORAL = "spark", "temporal"
 TEMPORAL_MODULE, TEMPORAL_TESTS = "go.temporal.io/server@v1.32.0", "common/persistence/tests"
@@ -171,13 +174,17 @@ def build_node(work):
 
 
 def build_latte():
-    need("cargo", "pkg-config")
+    need("rustup", "pkg-config")
     if subprocess.run(["pkg-config", "--exists", "openssl"], check=False).returncode:
         raise Missing("it needs OpenSSL's headers (Debian package libssl-dev)")
     target = ROOT / "target" / LATTE
     crate = f"latte-cli@{LATTE_VERSION}"
+    install(["rustup", "toolchain", "install", LATTE_RUST, "--profile=minimal", "--no-self-update"])
     install(
         [
+            "rustup",
+            "run",
+            LATTE_RUST,
             "cargo",
             "install",
             crate,
