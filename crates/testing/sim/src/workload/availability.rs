@@ -269,7 +269,13 @@ impl QuorumClient {
             return Ok(false);
         }
         let is_back = || {
-            let is_serving = |other: &RunningNode| !other.node.view().not_serving.contains_key(&host);
+            // Invariant L13: a member is no replica of the ranges that it has gained until it has resynchronised them.
+            let is_serving = |other: &RunningNode| {
+                let view = other.node.view();
+                !view.not_serving.contains_key(&host)
+                    && !view.missed.gains.contains_key(&host)
+                    && (view.me != host || other.node.ranges.untrusted().is_empty())
+            };
             cluster.is_ready(victim)
                 && cluster.are_members_up()
                 && cluster.running_all().iter().all(is_serving)

@@ -108,6 +108,33 @@ fn returning_member_serves_its_new_ranges_while_another_is_down() {
 }
 
 #[test]
+fn returning_member_decides_conditions_once_it_has_the_votes_of_the_others() {
+    script::run(SimOptions { repair_interval_s: 0, ..script::options(4) }, "'dc1': 3", |script| async move {
+        script.create_paxos_table().await;
+        let owners = script.owners(0);
+        let absent = (0..4).find(|machine| !owners.contains(machine)).unwrap();
+        script.cluster.kill_and_wait(&[absent]).await;
+        let insert = "INSERT INTO ks.t (k, v) VALUES ('a', 'first') IF NOT EXISTS";
+        script.execute(owners[0], insert).await;
+        set_factor(&script, owners[0], 4).await;
+        await_members(&script, 4).await;
+
+        script.cluster.kill_and_wait(&[owners[1]]).await;
+        script.start(absent).await;
+        script.until("the member serves", || script.cluster.is_ready(absent)).await;
+        script.sleep(20).await;
+        _ = script.try_execute(absent, &insert.replace("first", "second")).await;
+
+        script.start(owners[1]).await;
+        script.until("it has resynchronised", || script.node(absent).ranges.is_all_trusted()).await;
+        script.wait_until_healthy().await;
+        script.cluster.kill_and_wait(&[owners[2]]).await;
+        script.sleep(6).await;
+        assert_eq!(script.read(absent, "SERIAL").await.as_deref(), Some("first"));
+    });
+}
+
+#[test]
 fn range_is_regained_with_old_data_while_a_member_is_down() {
     script::run(script::options(5), "'dc1': 4", |script| async move {
         script.create_paxos_table().await;
