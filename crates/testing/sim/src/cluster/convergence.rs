@@ -202,11 +202,8 @@ impl SimCluster {
             if *self.machine(number).needs_scrub.lock() {
                 return not_converged(Rule::NOT_HEALED, format!("n{name} has not been scrubbed yet"));
             }
-            if !running.node.ranges.untrusted().is_empty() {
-                return not_converged(
-                    Rule::NOT_HEALED,
-                    format!("n{name} has not recovered its lost ranges yet"),
-                );
+            if running.awaits_resync_of(running.node.host()) {
+                return not_converged(Rule::NOT_HEALED, format!("n{name} has not resynchronised yet"));
             }
             if let Some(reason) = running.node.store.engine().failure() {
                 return not_converged(Rule::NOT_HEALED, format!("n{name} does not accept writes: {reason}"));

@@ -43,7 +43,7 @@ use dunlin_testkit::executor::{MachineId, SimWorld};
 use dunlin_testkit::network::Network;
 use dunlin_types::random::SeededRng;
 use dunlin_types::time::Nanos;
-use dunlin_types::{Key, TableId};
+use dunlin_types::{HostId, Key, TableId};
 use machine::Machine;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -95,6 +95,15 @@ pub struct RunningNode {
     pub process: u32,
     /// Client port of each worker.
     ports: Arc<[Arc<SimClientPort>]>,
+}
+
+impl RunningNode {
+    /// Returns whether this node knows that `member` has yet to resynchronise ranges that it has lost or gained. Until
+    /// then, the member is no replica of them (invariants R2 and L13).
+    pub(crate) fn awaits_resync_of(&self, member: HostId) -> bool {
+        self.node.view().missed.gains.contains_key(&member)
+            || (self.node.host() == member && !self.node.ranges.is_all_trusted())
+    }
 }
 
 /// A forwarded write, with the machine that sent it and the key of its first row.

@@ -8,7 +8,7 @@ mod response;
 
 pub use connection::{PASSWORD, ROLE, SimClientPort};
 
-use crate::pages::join_pages;
+use crate::replies::{join_pages, used_fallbacks};
 use bytes::Bytes;
 use connection::DriverConnection;
 use dunlin_check::oracle::TableMode;
@@ -87,7 +87,7 @@ impl Driver {
                 response => {
                     world.trace_event("native: response received", &[]);
                     let reply = join_pages(earlier, response.into_reply());
-                    if reply.field("fallbacks").is_some() {
+                    if used_fallbacks(&reply) {
                         world.trace_event("native: fallbacks answered", &[]);
                     }
                     return reply;

@@ -1,6 +1,7 @@
 //! Decoding of native protocol responses, as a driver does it. Any error that drivers retry automatically is
 //! treated as a guarantee that nothing was applied.
 
+use crate::replies::FALLBACKS;
 use bytes::Bytes;
 use dunlin_cql::{CqlReply, ReplyCell};
 use dunlin_native::FrameCompression;
@@ -59,7 +60,7 @@ impl DriverResponse {
         };
         let fallbacks = warnings.iter().find_map(|text| text.strip_prefix("fallbacks=")?.split_once(':'));
         Ok(match fallbacks {
-            Some((count, _)) => response.with("fallbacks", count),
+            Some((count, _)) => response.with(FALLBACKS, count),
             None => response,
         })
     }

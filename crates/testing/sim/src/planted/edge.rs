@@ -58,7 +58,7 @@ pub async fn execute(
     reply
 }
 
-/// Alters a page that follows the rows `earlier`, if [`Bug::PageRepeatsRow`] is planted.
+/// Alters a page that follows the page `previous`, if [`Bug::PageRepeatsRow`] is planted.
 pub fn alter_page(bug: Option<Bug>, previous: Option<&CqlReply>, page: &mut CqlReply) {
     if bug == Some(Bug::PageRepeatsRow)
         && let Some(Body::Rows { rows: earlier, .. }) = previous.map(|previous| &previous.body)

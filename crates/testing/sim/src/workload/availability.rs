@@ -269,12 +269,8 @@ impl QuorumClient {
             return Ok(false);
         }
         let is_back = || {
-            // Invariant L13: a member is no replica of the ranges that it has gained until it has resynchronised them.
             let is_serving = |other: &RunningNode| {
-                let view = other.node.view();
-                !view.not_serving.contains_key(&host)
-                    && !view.missed.gains.contains_key(&host)
-                    && (view.me != host || other.node.ranges.untrusted().is_empty())
+                !other.node.view().not_serving.contains_key(&host) && !other.awaits_resync_of(host)
             };
             cluster.is_ready(victim)
                 && cluster.are_members_up()

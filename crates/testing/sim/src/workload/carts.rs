@@ -9,6 +9,7 @@ use super::statement::{self, UsingClause};
 use super::{CARTS_TABLE, KEYSPACE};
 use crate::fault::PlannedFault;
 use crate::oracle::{ForwardedWrite, TimedRequest};
+use crate::replies::used_fallbacks;
 use dunlin_check::oracle::{Rule, TableMode, Violation, WriteOutcome};
 use dunlin_cql::CqlReply;
 use dunlin_types::Consistency;
@@ -212,7 +213,7 @@ impl CartClient {
         }
 
         let reply = reply.filter(|reply| reply.code().is_none())?;
-        if statement::used_fallbacks(&reply) {
+        if used_fallbacks(&reply) {
             world.trace_event("cart served by fallbacks", &[]);
             if self.is_strict || !self.client.workload.options.sloppy {
                 self.client

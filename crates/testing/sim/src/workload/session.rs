@@ -2,8 +2,8 @@
 
 use crate::bug::Bug;
 use crate::native::PASSWORD;
-use crate::pages::join_pages;
 use crate::planted::edge;
+use crate::replies::join_pages;
 use dunlin_cql::CqlReply;
 use dunlin_node::Worker;
 use dunlin_types::schema::role::SUPERUSER;

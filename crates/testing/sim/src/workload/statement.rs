@@ -7,6 +7,7 @@ use super::{
 };
 use crate::native::{PASSWORD, ROLE};
 use crate::options::{Protocols, SimOptions};
+use crate::replies::used_fallbacks;
 use crate::table_options::{PlacedTable, REGISTERS_TABLE, SimConditions};
 use crate::values::unpadded;
 use dunlin_check::oracle::{KeyId, ReplicationFactors, WriteId, WriteOutcome};
@@ -319,11 +320,6 @@ pub(super) fn scan_result(reply: &CqlReply) -> Result<Option<BTreeMap<KeyId, Vec
         shown.entry(key).or_default().push(unpadded(&value));
     }
     Ok(Some(shown))
-}
-
-/// Returns whether a reply reports that fallbacks answered.
-pub(super) fn used_fallbacks(reply: &CqlReply) -> bool {
-    reply.field("fallbacks").is_some()
 }
 
 /// Returns the level that the history records for a request. One that fallbacks answered may have reached no owner.

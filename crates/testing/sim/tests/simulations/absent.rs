@@ -123,13 +123,18 @@ fn returning_member_decides_conditions_once_it_has_the_votes_of_the_others() {
         script.start(absent).await;
         script.until("the member serves", || script.cluster.is_ready(absent)).await;
         script.sleep(20).await;
-        _ = script.try_execute(absent, &insert.replace("first", "second")).await;
+        // It lacks the votes of an owner, so it is no replica yet, and two of four are no quorum.
+        assert!(!script.node(absent).ranges.is_all_trusted());
+        let second = insert.replace("first", "second");
+        let error = script.try_execute(absent, &second).await.unwrap_err();
+        assert!(error.contains("applied=no"), "{error}");
 
         script.start(owners[1]).await;
         script.until("it has resynchronised", || script.node(absent).ranges.is_all_trusted()).await;
         script.wait_until_healthy().await;
         script.cluster.kill_and_wait(&[owners[2]]).await;
         script.sleep(6).await;
+        script.execute(absent, &second).await;
         assert_eq!(script.read(absent, "SERIAL").await.as_deref(), Some("first"));
     });
 }
