@@ -45,8 +45,11 @@ pub(crate) fn ratio_cell(ratio: f64) -> String {
 
 /// Returns one line that names every workload in which another store is faster.
 pub(crate) fn describe_losses(comparisons: &[Comparison]) -> String {
-    let lost = comparisons.iter().filter(|comparison| !comparison.losses().is_empty());
-    let lost = Vec::from_iter(lost.map(|lost| format!("to {} ({})", lost.store, lost.losses().join("; "))));
+    let describe = |of_store: &[Comparison]| {
+        let losses = Vec::from_iter(of_store.iter().flat_map(Comparison::losses));
+        (!losses.is_empty()).then(|| format!("to {} ({})", of_store[0].store, losses.join("; ")))
+    };
+    let lost = Vec::from_iter(comparisons.chunk_by(|a, b| a.store == b.store).filter_map(describe));
     if lost.is_empty() {
         return "Dunlin has the higher rate in every workload that was measured.\n".to_owned();
     }
@@ -61,5 +64,11 @@ mod tests {
     fn only_a_ratio_that_shows_as_less_than_one_is_a_loss() {
         let cells = [0.994, 0.996, 15.31, f64::NAN].map(ratio_cell);
         assert_eq!(cells, ["**0.99**", "1.00", "15.3", "–"]);
+    }
+
+    #[test]
+    fn store_with_several_comparisons_is_named_once() {
+        let lost = |label: &str| Comparison { store: "A".to_owned(), ratios: vec![(label.to_owned(), 0.5)] };
+        assert_eq!(describe_losses(&[lost("put"), lost("search")]), "**Dunlin loses** to A (put; search).\n");
     }
 }
