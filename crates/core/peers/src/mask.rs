@@ -28,7 +28,7 @@ impl Mask {
     }
 
     /// Returns the set that has replica `i` if bit `i` is set.
-    #[cfg(feature = "testing")]
+    #[cfg(any(test, feature = "testing"))]
     pub fn from_bits(bits: u64) -> Mask {
         Mask(bits)
     }
