@@ -200,8 +200,7 @@ impl ReceiveShare {
 
         let must_grow = held > self.bytes;
         if must_grow {
-            let wanted =
-                total.map_or(2 * held, |total| total.min(AHEAD_FACTOR * held)).clamp(held, *capacity);
+            let wanted = total.map_or(2 * held, |total| next_share(held, total)).clamp(held, *capacity);
             let deadline = self.wait.as_ref().map(|(deadline, _)| *deadline);
             // After a pause of the node itself, the peers first get the time to be read.
             let has_waited = deadline.is_some_and(|deadline| deadline.since(now) + CHECK_INTERVAL <= *wait);
@@ -244,8 +243,34 @@ impl ReceiveShare {
     }
 }
 
+/// Returns the share for `held` bytes of a request of `total`. It covers the whole request as early as [`AHEAD_FACTOR`]
+/// allows, so that little must be copied into the buffer of that size.
+fn next_share(held: usize, total: usize) -> usize {
+    let ahead = AHEAD_FACTOR * held;
+    if ahead >= total { total } else { ahead.min((total - 1) / AHEAD_FACTOR) }
+}
+
 impl Drop for ReceiveShare {
     fn drop(&mut self) {
         self.release();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn share_covers_a_request_once_an_eighth_has_arrived() {
+        for total in [100_000, 1_000_000, 1 << 20, 10_000_001] {
+            let mut share = 0;
+            for held in (1000..=total).step_by(1000) {
+                if held > share {
+                    share = next_share(held, total);
+                }
+                assert!((held..=AHEAD_FACTOR * held).contains(&share), "{share} for {held} of {total}");
+                assert_eq!(share == total, AHEAD_FACTOR * held >= total, "{share} for {held} of {total}");
+            }
+        }
     }
 }

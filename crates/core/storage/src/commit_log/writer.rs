@@ -73,9 +73,10 @@ impl CommitLog {
         assert!(writer.unwritten.is_none(), "invariant D2: a frame that failed keeps the log closed");
         std::mem::swap(&mut appender.buffer, &mut writer.buffer);
         appender.buffer.clear();
-        // Release the memory of an unusually large frame.
-        if appender.buffer.capacity() > 2 * WRITE_OUT_BYTES {
-            appender.buffer = AlignedBuffer::new();
+        // Long frames come in runs, and share their memory. It is released with the next short one, such as a sync mark.
+        if (payload as u64) < segment::LONG_FRAME_BYTES {
+            appender.buffer.shrink_above(2 * WRITE_OUT_BYTES);
+            writer.buffer.shrink_above(2 * WRITE_OUT_BYTES);
         }
 
         appender.buffer.resize(FRAME_HEADER_BYTES);

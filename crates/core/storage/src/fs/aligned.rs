@@ -31,7 +31,7 @@ impl AlignedBuffer {
     /// reallocate and lose the alignment.
     pub fn reserve_for_append(&mut self, more: usize) -> &mut Vec<u8> {
         if self.memory.capacity() - self.memory.len() < more {
-            self.grow(more);
+            self.reallocate((self.len() + more).max(2 * self.len()));
         }
         &mut self.memory
     }
@@ -49,8 +49,14 @@ impl AlignedBuffer {
         self.memory.resize(self.start + bytes, 0);
     }
 
-    fn grow(&mut self, more: usize) {
-        let bytes = (self.len() + more).max(2 * self.len());
+    /// Releases the unused memory if the capacity exceeds `bytes`.
+    pub fn shrink_above(&mut self, bytes: usize) {
+        if self.capacity() > bytes {
+            self.reallocate(self.len());
+        }
+    }
+
+    fn reallocate(&mut self, bytes: usize) {
         let mut memory: Vec<u8> = Vec::with_capacity(bytes + AlignedBuffer::ALIGNMENT);
         // Distance from the allocation to the next aligned address.
         let start = memory.as_ptr().addr().wrapping_neg() & (AlignedBuffer::ALIGNMENT - 1);

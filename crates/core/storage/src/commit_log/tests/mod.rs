@@ -445,3 +445,21 @@ fn records_survive_reopen_on_real_files() {
         }
     }
 }
+
+#[test]
+fn long_frames_keep_their_buffers_until_the_log_is_idle() {
+    let options = LogOptions { segment_bytes: 1 << 30, ..tiny() };
+    let (log, _) = open_with(&shared(&disk()), options, Threads::default()).unwrap();
+    let capacities = || {
+        let writer = log.writer.lock();
+        [writer.buffer.capacity(), log.appender.lock().buffer.capacity()]
+    };
+    let record = vec![0; 2 * super::state::WRITE_OUT_BYTES];
+    for _ in 0..2 {
+        log.append(TableId(1), Token(1), b"key", &record).unwrap();
+        log.commit().unwrap();
+    }
+    assert!(capacities().iter().all(|bytes| *bytes > record.len()), "{:?}", capacities());
+    assert!(log.write_sync_mark().unwrap());
+    assert!(capacities().iter().all(|bytes| *bytes < record.len() / 2), "{:?}", capacities());
+}
