@@ -52,6 +52,9 @@ const STAGES: &[(&str, &[&str])] = &[
     (QUIC, &["quinn"]),
 ];
 
+/// A module that serves several stages, and so belongs to that of its caller whether or not it is inlined.
+const SHARED: &str = "dunlin_storage::fs::aligned";
+
 /// Returns all stages, in the order in which a request reaches them.
 pub(crate) fn all() -> impl Iterator<Item = &'static str> {
     STAGES.iter().map(|(stage, _)| *stage).chain([SCHEDULER])
@@ -60,7 +63,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static str> {
 /// Returns the stage of a function, unless it belongs to that of its caller.
 pub(crate) fn of_function(name: &str) -> Option<&'static str> {
     // A method of a trait is named `<Type as Trait>::method`.
-    let path = name.trim_start_matches('<');
+    let path = Some(name.trim_start_matches('<')).filter(|path| !path.starts_with(SHARED))?;
     let starts = STAGES.iter().flat_map(|(stage, starts)| starts.iter().map(move |start| (*stage, *start)));
     let longest = starts.filter(|(_, start)| path.starts_with(start)).max_by_key(|(_, start)| start.len());
     longest.map(|(stage, _)| stage)
@@ -75,5 +78,6 @@ mod tests {
         assert_eq!(of_function("dunlin_storage::engine::write::merge"), Some("storage"));
         assert_eq!(of_function("<dunlin_storage::commit_log::Log as Drop>::drop"), Some(COMMIT_LOG));
         assert_eq!(of_function("core::ptr::drop_in_place<dunlin_storage::Engine>"), None);
+        assert_eq!(of_function("<dunlin_storage::fs::aligned::AlignedBuffer>::resize"), None);
     }
 }
