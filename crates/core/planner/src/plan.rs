@@ -113,6 +113,10 @@ pub fn user_table(schema: &Schema, keyspace: &str, table: &str) -> Result<Arc<Ta
     if system::is_keyspace(keyspace) {
         return Err(invalid(format!("{keyspace} is a system keyspace: read it with SELECT")));
     }
+    if let Some(table) = schema.shared_table(keyspace, table) {
+        return Ok(Arc::clone(table));
+    }
+    // The planner words the error.
     let name = TableName { keyspace: Some(keyspace.to_owned()), table: table.to_owned() };
     Planner { schema, session: &SessionState::default(), wording: ErrorWording::Data }.table(&name).cloned()
 }

@@ -9,20 +9,58 @@ use dunlin_ring::Layout;
 use dunlin_types::codec::stable;
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{ClusterError, ErrorCode, TableDef};
+use parking_lot::Mutex;
 
 /// Format of the contents, stored in the first byte. An authentic token of another format leads to a reset.
 const VERSION: u8 = 1;
 
+/// The token that a worker has opened last. The watchers that get one page return with its token one after the other.
+#[derive(Default)]
+pub(crate) struct LastToken(Mutex<Option<OpenedToken>>);
+
+struct OpenedToken {
+    material: Vec<u8>,
+    text: String,
+    tokens: WatchTokens,
+    progress: Option<WatchProgress>,
+}
+
+impl LastToken {
+    /// Returns the tokens of a scope, and what was sealed in `text`, if there is one. Fails like [`WatchTokens::open`].
+    pub fn open(
+        &self,
+        material: Vec<u8>,
+        text: Option<&str>,
+    ) -> Result<(WatchTokens, Option<WatchProgress>), Box<ClusterError>> {
+        let Some(text) = text else { return Ok((WatchTokens::new(&material), None)) };
+        let mut last = self.0.lock();
+        // The time of this comparison can reveal only a token that the watcher could ask for.
+        last.take_if(|last| last.material != material || last.text != text);
+        let opened = if let Some(opened) = &*last {
+            opened
+        } else {
+            let tokens = WatchTokens::new(&material);
+            let progress = tokens.open(text)?;
+            last.insert(OpenedToken { material, text: text.to_owned(), tokens, progress })
+        };
+        Ok((opened.tokens.clone(), opened.progress.clone()))
+    }
+}
+
+/// Returns the key material of the tokens of a scope. It is the same on all nodes, and unknown to clients.
+pub(crate) fn key_material(layout: &Layout, table: &TableDef, scope: &WatchScope) -> Vec<u8> {
+    stable::encode(&(layout.partitioner_key, layout.cluster.0, &table.keyspace, &table.name, scope))
+}
+
 /// Encodes and verifies the tokens of one scope.
+#[derive(Clone)]
 pub(crate) struct WatchTokens {
     secret: [u8; 32],
 }
 
 impl WatchTokens {
-    /// Derives the secret, which is the same on all nodes and unknown to clients.
-    pub fn new(layout: &Layout, table: &TableDef, scope: &WatchScope) -> WatchTokens {
-        let material = (layout.partitioner_key, layout.cluster.0, &table.keyspace, &table.name, scope);
-        WatchTokens { secret: blake3::derive_key("dunlin watch token v1", &stable::encode(&material)) }
+    fn new(material: &[u8]) -> WatchTokens {
+        WatchTokens { secret: blake3::derive_key("dunlin watch token v1", material) }
     }
 
     /// Returns the token for `progress`. Without progress, the next page begins with a reset.
@@ -91,6 +129,21 @@ mod tests {
         let path = format!("{}/tests/golden/resume-token-{VERSION}", env!("CARGO_MANIFEST_DIR"));
         let token = WatchTokens { secret: [1; 32] }.seal(Some(&sample_progress()));
         dunlin_testkit::golden::assert_equal(path, token);
+    }
+
+    #[test]
+    fn last_token_stands_only_for_the_same_text_and_scope() {
+        let last = LastToken::default();
+        let open = |scope: &[u8], text: &str| last.open(scope.into(), Some(text)).map(|opened| opened.1).ok();
+        let tokens = WatchTokens::new(b"a");
+        let [text, reset] = [Some(&sample_progress()), None].map(|progress| tokens.seal(progress));
+        for (scope, other, expected) in
+            [(b"a", &reset[..], Some(None)), (b"b", &text, None), (b"a", "", None)]
+        {
+            assert_eq!(open(b"a", &text), Some(Some(sample_progress())));
+            assert_eq!(open(b"a", &text), Some(Some(sample_progress())));
+            assert_eq!(open(scope, other), expected);
+        }
     }
 
     #[test]

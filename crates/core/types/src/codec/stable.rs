@@ -8,13 +8,16 @@
 use super::{ByteReader, DecodeError};
 use serde::{Deserialize, Serialize};
 
+/// Capacity with which an encoding starts, in bytes. Growing to it would cost more than most encodings.
+const USUAL_BYTES: usize = 256;
+
 /// Returns the encoding of `value`.
 ///
 /// # Panics
 ///
 /// Panics in the same case as [`append`].
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(USUAL_BYTES);
     append(&mut out, value);
     out
 }

@@ -156,7 +156,9 @@ impl EventSource {
     }
 
     fn statement(&self, wait: Duration) -> BoundStatement {
-        let mut statement = self.selection.clone();
+        let mut statement = BoundStatement::default();
+        statement.values.extend_from_slice(&self.selection.values);
+        statement.push(&self.selection.text);
         statement.push(&format!(" USING WAIT {}s", wait.as_secs()));
         match self.since.as_deref() {
             None => {}

@@ -15,6 +15,7 @@ mod rounds;
 use crate::replica::WatchReplica;
 use crate::request::WatchResetReason;
 use crate::subscriptions::WatchSubscriptions;
+use crate::token::LastToken;
 use dunlin_peers::core::ReplicationCore;
 use dunlin_replication::coordinator::Coordinator;
 use inbox::{GroupInbox, GroupKey};
@@ -34,6 +35,7 @@ pub struct WatchCoordinator {
     rounds: Semaphore,
     /// The groups that polls can join.
     inboxes: Mutex<BTreeMap<GroupKey, GroupInbox>>,
+    last_token: LastToken,
     /// The local replica, which also serves the polls of other nodes.
     pub replica: Arc<WatchReplica>,
     /// Counters of this worker.
@@ -58,8 +60,8 @@ impl WatchCoordinator {
         let core = coordinator.core().clone();
         let replica = Arc::new(WatchReplica { core: core.clone(), subscriptions });
         let rounds = Semaphore::new(ROUNDS_MAX);
-        let (inboxes, stats) = Default::default();
-        Arc::new(WatchCoordinator { core, coordinator, rounds, inboxes, replica, stats })
+        let (inboxes, last_token, stats) = Default::default();
+        Arc::new(WatchCoordinator { core, coordinator, rounds, inboxes, last_token, replica, stats })
     }
 }
 

@@ -7,7 +7,7 @@ use super::owners::timed_out;
 use super::rounds::start_group;
 use crate::progress::WatchProgress;
 use crate::request::{PAGE_ROWS_MAX, WAIT_MAX, WatchPage, WatchRequest, WatchStart};
-use crate::token::WatchTokens;
+use crate::token::key_material;
 use dunlin_peers::trace;
 use dunlin_replication::write::confirmed_time::wait_for_time;
 use dunlin_types::runtime::{self, boxed};
@@ -52,10 +52,10 @@ impl WatchCoordinator {
         };
 
         let layout = view.newest_layout().expect("`table_view` fails without a layout");
-        let tokens = WatchTokens::new(layout, table, &request.scope);
+        let text = if let WatchStart::Token(text) = &request.since { Some(&**text) } else { None };
+        let (tokens, resumed) = self.last_token.open(key_material(layout, table, &request.scope), text)?;
         let data_center = is_local.then_some(view.data_center.as_str());
         let new = WatchProgress::new(table, data_center, request.since == WatchStart::Now, now);
-        let resumed = if let WatchStart::Token(text) = &request.since { tokens.open(text)? } else { None };
         let resumable = resumed.iter().try_for_each(|progress| progress.check_resumable(&new, table));
 
         let is_first = resumed.is_none();
