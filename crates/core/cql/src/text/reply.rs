@@ -288,8 +288,8 @@ fn put_field(out: &mut Vec<u8>, text: &[u8]) {
 /// Appends `text`, escaping tab, line feed, carriage return and backslash.
 fn put_escaped(out: &mut Vec<u8>, mut text: &[u8]) {
     let is_escaped = |b: &u8| matches!(b, b'\t' | b'\n' | b'\r' | b'\\');
-    // Most text needs no escaping. A fold without early exit lets the compiler check many bytes at a time.
-    if !text.iter().fold(false, |any, b| any | is_escaped(b)) {
+    // Most text needs no escaping. Without a branch or an early exit, the compiler checks many bytes at a time.
+    if !text.iter().fold(false, |any, b| any | (*b <= b'\r') | (*b == b'\\')) {
         return out.extend_from_slice(text);
     }
     while let Some(at) = text.iter().position(is_escaped) {
