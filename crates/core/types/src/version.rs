@@ -54,6 +54,9 @@ impl From<Dot> for DotInterval {
 /// writes and all writes from earlier starts of the same host.
 const CLOSED: u64 = u64::MAX;
 
+/// Number of entries that most version vectors do not exceed. Testing them for equality costs less than a binary search.
+const USUAL_ENTRIES: usize = 4;
+
 /// Actor whose version vector entry is [`Context::last_column`]. No dot has it. It is stored, and must not change.
 const COLUMNS: Actor = Actor { host: HostId(*b"columns.\0\0\0\0\0\0\0\0"), generation: Generation(1) };
 
@@ -113,7 +116,7 @@ impl Context {
     /// Returns the version vector's counter for an actor: 0 if there is no entry, `u64::MAX` if all its
     /// writes are covered (see [`Context::close`]).
     pub fn counter(&self, actor: Actor) -> u64 {
-        match self.vector.binary_search_by_key(&actor, |e| e.0) {
+        match self.position(actor) {
             Ok(i) => self.vector[i].1,
             // A closed entry is the lowest of its host, so if one covers this actor, it is the next entry.
             Err(i) => match self.vector.get(i) {
@@ -121,6 +124,13 @@ impl Context {
                 _ => 0,
             },
         }
+    }
+
+    /// Returns the index of an actor's entry in the version vector, or else the index at which to insert it.
+    #[inline]
+    fn position(&self, actor: Actor) -> Result<usize, usize> {
+        let equal = self.vector.iter().take(USUAL_ENTRIES).position(|entry| entry.0 == actor);
+        equal.map_or_else(|| self.vector.binary_search_by_key(&actor, |entry| entry.0), Ok)
     }
 
     /// Returns the highest id of an added column that a covered version may have a cell of; 0 if there is none.
@@ -145,7 +155,7 @@ impl Context {
 
     /// Removes and returns [`Context::hinted`].
     pub fn take_hinted(&mut self) -> Option<Micros> {
-        let at = self.vector.binary_search_by_key(&HINTED, |e| e.0).ok()?;
+        let at = self.position(HINTED).ok()?;
         Some(Micros(self.vector.remove(at).1))
     }
 
@@ -203,7 +213,7 @@ impl Context {
         if !self.intervals.is_empty() {
             counter = self.take_adjoining(DotInterval { actor, first: 1, last: counter }).1.last;
         }
-        match self.vector.binary_search_by_key(&actor, |e| e.0) {
+        match self.position(actor) {
             Ok(i) => self.vector[i].1 = counter,
             Err(i) => self.vector.insert(i, (actor, counter)),
         }

@@ -43,19 +43,19 @@ impl RowWrite {
     #[inline]
     pub fn omits_columns(&self, table: &TableDef) -> bool {
         let all = if self.is_static(table) { table.statics() } else { table.regulars() };
-        let is_assigned = |(id, is_block): &(ColumnId, bool)| {
-            !is_block && table.column_by_id(*id).is_some_and(|column| !column.kind.is_key())
+        let is_assigned = |id, is_block: bool| {
+            !is_block && table.column_by_id(id).is_some_and(|column| !column.kind.is_key())
         };
         self.value.is_some()
             && !self.is_rewrite
-            && (self.is_partial || entries_of(self.value.as_deref()).filter(is_assigned).count() < all.len())
+            && (self.is_partial || self.count_entries(is_assigned) < all.len())
     }
 
     /// Returns whether the write leaves the row marker as it is.
     #[inline]
     pub fn omits_marker(&self, table: &TableDef) -> bool {
         self.value.is_some()
-            && entries_of(self.value.as_deref()).next() != Some((MARKER, false))
+            && self.count_entries(|id, is_block| id == MARKER && !is_block) == 0
             && !self.is_static(table)
     }
 
@@ -76,7 +76,7 @@ impl RowWrite {
     #[inline]
     pub fn last_added_column(&self, table: &TableDef) -> ColumnId {
         let data = self.value.as_deref().filter(|data| !is_single_cell(data));
-        let last = data.and_then(|data| entries_of(Some(data)).last()).map(|(id, _)| id);
+        let last = data.and_then(|data| entries_of(data).last()).map(|(id, _)| id);
         // Key columns get the highest ids at creation and are never dropped, so every version of the schema agrees.
         last.filter(|id| table.primary_key().iter().all(|column| column.id < *id)).unwrap_or(0)
     }
@@ -107,13 +107,23 @@ impl RowWrite {
     /// Returns whether a write to a table of counters deletes the row, or one of its counters.
     #[inline]
     pub fn deletes_counter(&self) -> bool {
-        self.value.is_none() || entries_of(self.value.as_deref()).any(|(_, is_block)| !is_block)
+        self.value.is_none() || self.count_entries(|_, is_block| !is_block) > 0
     }
 
     /// Returns the key suffix of the row, which must be of a table with clustering columns.
     #[inline]
     pub fn suffix(&self) -> Bytes {
         self.key.bytes().slice_ref(key::split(self.key.as_bytes()).unwrap_or_default().1)
+    }
+
+    /// Returns the number of the value's [entries](entries_of) that meet the predicate.
+    #[inline]
+    fn count_entries(&self, predicate: impl Fn(ColumnId, bool) -> bool) -> usize {
+        let Some(data) = self.value.as_deref() else { return 0 };
+        match single_cell(raw_row(data)) {
+            Some(cell) => [MARKER, cell.column].into_iter().filter(|id| predicate(*id, false)).count(),
+            None => entries_of(data).filter(|(id, is_block)| predicate(*id, *is_block)).count(),
+        }
     }
 
     #[inline]
@@ -123,10 +133,13 @@ impl RowWrite {
 }
 
 /// Returns the columns of an encoded row as far as it is well-formed, each with whether the entry is a block of elements.
-fn entries_of(data: Option<&[u8]>) -> impl Iterator<Item = (ColumnId, bool)> {
-    let raw = RawValue { origin: Origin::Client, written: Micros(0), expires: None, data };
-    let short = single_cell(raw).map(|cell| [(MARKER, false), (cell.column, false)]);
-    let mut row = if short.is_some() { None } else { RawRow::open(raw).ok() };
-    let others = std::iter::from_fn(move || row.as_mut()?.next_column().ok()?);
-    short.into_iter().flatten().chain(others.map(|(id, entry)| (id, matches!(entry, RawColumn::Elements(_)))))
+fn entries_of(data: &[u8]) -> impl Iterator<Item = (ColumnId, bool)> {
+    let mut row = RawRow::open(raw_row(data)).ok();
+    let entries = std::iter::from_fn(move || row.as_mut()?.next_column().ok()?);
+    entries.map(|(id, entry)| (id, matches!(entry, RawColumn::Elements(_))))
+}
+
+#[inline]
+fn raw_row(data: &[u8]) -> RawValue<'_> {
+    RawValue { origin: Origin::Client, written: Micros(0), expires: None, data: Some(data) }
 }

@@ -254,8 +254,10 @@ impl<'a> ReadExecutor<'a> {
         };
 
         self.fanout.record_slow(self.late);
-        if let Some(Ok(view)) =
-            record.as_ref().filter(|record| !record.is_last_write_wins()).map(RecordBytes::view)
+        // A write that supersedes the versions is given a later time than theirs anyway.
+        if self.purpose != ReadPurpose::BeforeWrite(ReplicaReadKind::Versions)
+            && let Some(Ok(view)) =
+                record.as_ref().filter(|record| !record.is_last_write_wins()).map(RecordBytes::view)
         {
             // This node's next version is then later than the siblings that it returned.
             self.core.local.observe(&view);
