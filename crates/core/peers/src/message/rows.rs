@@ -54,9 +54,9 @@ impl RowWrite {
     /// Returns whether the write leaves the row marker as it is.
     #[inline]
     pub fn omits_marker(&self, table: &TableDef) -> bool {
-        self.value.is_some()
-            && self.count_entries(|id, is_block| id == MARKER && !is_block) == 0
-            && !self.is_static(table)
+        let lacks_marker =
+            |data: &[u8]| !is_single_cell(data) && entries_of(data).next() != Some((MARKER, false));
+        self.value.as_deref().is_some_and(lacks_marker) && !self.is_static(table)
     }
 
     /// Returns whether the write leaves some places of the row, and so needs the cells of the writes that it has seen.
@@ -107,7 +107,7 @@ impl RowWrite {
     /// Returns whether a write to a table of counters deletes the row, or one of its counters.
     #[inline]
     pub fn deletes_counter(&self) -> bool {
-        self.value.is_none() || self.count_entries(|_, is_block| !is_block) > 0
+        self.value.as_deref().is_none_or(|data| entries_of(data).any(|(_, is_block)| !is_block))
     }
 
     /// Returns the key suffix of the row, which must be of a table with clustering columns.
