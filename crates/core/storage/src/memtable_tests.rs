@@ -2,7 +2,7 @@
 
 use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
-use crate::memtable::{BatchCursor, ChunkPool, Memtable, MemtableCursor, MemtablePostingScan};
+use crate::memtable::{BatchCursor, ChunkPool, Memtable, MemtableCursor, MemtablePostingScan, StoredRecord};
 use crate::terms::TermExtractor;
 use bytes::Bytes;
 use dunlin_types::record::raw::latest_value;
@@ -205,7 +205,10 @@ fn sibling(counter: u64, replaced: u64, bytes: usize) -> Record {
 }
 
 fn shared(memtable: &Memtable) -> Bytes {
-    memtable.lock(Token(5)).unwrap().entries(Token(5)).unwrap().get_shared(b"k").unwrap().1.unwrap().clone()
+    match memtable.lock(Token(5)).unwrap().entries(Token(5)).unwrap().get_stored(b"k").unwrap().0 {
+        StoredRecord::Large(large) => large.bytes().clone(),
+        StoredRecord::Small(_) => panic!("the record is in the arena"),
+    }
 }
 
 #[test]
@@ -232,8 +235,8 @@ fn write_beside_large_siblings_seldom_rewrites_them() {
         merge(&memtable, &sibling(*counter, counter - 1, 10_000));
         size() < before + 10_000
     });
-    assert_eq!(rewrites.count(), 10);
-    assert!(memtable.bytes() < 4_000_000, "{}", memtable.bytes());
+    assert_eq!(rewrites.count(), 3);
+    assert!(memtable.bytes() < 5_000_000, "{}", memtable.bytes());
 }
 
 proptest! {

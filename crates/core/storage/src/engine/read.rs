@@ -10,7 +10,7 @@ use crate::options::ReadMode;
 use crate::{EngineRead, LogPosition};
 use bytes::Bytes;
 use dunlin_types::codec::share_or_copy;
-use dunlin_types::{Hlc, KeyRef, TableId, Token};
+use dunlin_types::{Hlc, KeyRef, Record, TableId, Token};
 
 impl Engine {
     /// Returns the current record of a key, and the log position that must be durable before the record, or its
@@ -49,6 +49,17 @@ impl Engine {
         let state = self.peek_state(table)?;
         let (record, position) = lookup(&state, token, key, mode)?;
         Ok(EngineRead { record, visible_at: self.visible_at(position) })
+    }
+
+    /// Like [`Engine::read`], but returns the record decoded, and copies no value of a large set of siblings.
+    pub(super) fn read_for_update(
+        &self,
+        KeyRef { table, token, key }: KeyRef<'_>,
+        mode: ReadMode,
+    ) -> Result<Option<Record>, EngineError> {
+        let mut found = MergedRecord::for_update();
+        merge_versions(&mut found, &*self.peek_state(table)?, token, key, mode)?;
+        found.into_record()
     }
 
     /// Returns an estimate of the size of a last-write-wins row with elements, in bytes, without reading it. It errs
@@ -96,11 +107,24 @@ pub(crate) fn lookup(
     key: &[u8],
     mode: ReadMode,
 ) -> Result<(Option<Bytes>, LogPosition), EngineError> {
+    let mut found = MergedRecord::default();
+    merge_versions(&mut found, state, token, key, mode)?;
+    let position = found.position;
+    Ok((found.into_bytes(), position))
+}
+
+/// Does the work of [`lookup`] in `found`, which must be empty.
+fn merge_versions(
+    found: &mut MergedRecord,
+    state: &LsmState,
+    token: Token,
+    key: &[u8],
+    mode: ReadMode,
+) -> Result<(), EngineError> {
     let mut head =
         split_member(key).map(|(prefix, row)| PartitionHead::new(token, prefix, WantedRows::One(row)));
 
     let redundant = state.redundant.begin();
-    let mut found = MergedRecord::default();
     for shard in state.memtables().filter_map(|memtable| memtable.lock(token)) {
         let Some(entries) = shard.entries(token) else { continue };
         found.add_memtable(&entries, key)?;
@@ -112,18 +136,17 @@ pub(crate) fn lookup(
         found.add_sstable(sstable, (token, key), redundant, mode)?;
     }
 
-    // No range tombstone covers an acceptor's state, which every step of Paxos reads.
-    let is_coverable = !found.is_paxos_state();
-    let position = found.position;
-    let record = found.into_bytes();
-    if is_coverable
-        && let Some(stored) = &record
+    // No range tombstone covers an acceptor's state, which every step of Paxos reads, or siblings, which may be decoded.
+    if found.current().is_some()
+        && !found.is_paxos_state()
         && let Some(head) = head
         && let head = head.with_sstables(state, mode)?
         && !head.is_empty()
     {
-        let visible = head.filter().apply(key, stored)?.map(|visible| share_or_copy(visible, stored));
-        return Ok((visible, position.max(head.position)));
+        found.position = found.position.max(head.position);
+        found.filter(|stored| {
+            Ok(head.filter().apply(key, stored)?.map(|visible| share_or_copy(visible, stored)))
+        })?;
     }
-    Ok((record, position))
+    Ok(())
 }

@@ -61,7 +61,7 @@ impl LockedToken<'_> {
                 Err(EngineError::UnknownTable(table))
             }
             Some(record) => Ok(record.clone()),
-            None => self.engine.current(at, ReadMode::Memory),
+            None => self.engine.read_for_update(at, ReadMode::Memory),
         }
     }
 
@@ -157,12 +157,7 @@ impl Engine {
     ///
     /// Fails like [`Engine::read`].
     pub fn load(&self, pin: &RecordPin, mode: ReadMode) -> Result<(), EngineError> {
-        self.token_locks.load(pin.at(), || self.current(pin.at(), mode))
-    }
-
-    fn current(&self, at: KeyRef<'_>, mode: ReadMode) -> Result<Option<Record>, EngineError> {
-        let found = self.read(at, mode)?.record;
-        found.map(|record| decode(&record, "the record being updated", 0)).transpose()
+        self.token_locks.load(pin.at(), || self.read_for_update(pin.at(), mode))
     }
 
     /// Applies a record. `pinned` is the content of its token's mutex, which the caller holds (invariant V9).

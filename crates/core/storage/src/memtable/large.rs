@@ -4,6 +4,9 @@
 //! beside others, does not rewrite the record. The operands are merged once their size is a fixed multiple of the
 //! record's, which makes the bytes copied per write constant on average. A read merges them too, and keeps the result for
 //! later reads and writes.
+//!
+//! The coordinating replica reads a key's siblings for each of its writes. Their operands are therefore merged at once, in
+//! decoded form, which copies no value.
 
 use bytes::Bytes;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, share_or_copy};
@@ -14,14 +17,12 @@ use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 
 /// Size in bytes from which a record is large.
-pub(super) const LARGE_FROM_BYTES: usize = 16 << 10;
+pub(crate) const LARGE_FROM_BYTES: usize = 16 << 10;
 /// Size of a row in bytes from which writes of elements are kept as operands.
 const ELEMENT_OPERANDS_FROM_BYTES: usize = 192;
 /// Size of the operands, as a multiple of the record's, at which a write merges them. An operand with one small
 /// element is about four times as large as that element within the row.
 const OPERANDS_TO_BASE_MAX: usize = 2;
-/// Number of operands at which a write merges those of siblings. Each of these is compared with all siblings.
-const SIBLING_OPERANDS_MAX: usize = 64;
 
 /// Returns whether `record` should become an operand of `stored`, rather than be merged into it now.
 #[inline]
@@ -37,12 +38,29 @@ pub(super) fn is_operand(stored: &[u8], record: &CheckedEntry<'_>) -> bool {
         }
 }
 
-/// A record that is large or has operands.
-pub(super) struct LargeRecord {
-    base: Bytes,
+/// The writes that a record's base lacks.
+enum Operands {
     /// Encoded records, each preceded by its length.
-    operands: Vec<u8>,
-    operand_count: usize,
+    Encoded(Vec<u8>),
+    /// Merge of a base of siblings with writes of `bytes` in all. Its values refer to their buffers.
+    Decoded { merged: Box<Record>, bytes: usize },
+}
+
+impl Operands {
+    const NONE: Operands = Operands::Encoded(Vec::new());
+
+    fn bytes(&self) -> usize {
+        match self {
+            Operands::Encoded(records) => records.len(),
+            Operands::Decoded { bytes, .. } => *bytes,
+        }
+    }
+}
+
+/// A record that is large or has operands.
+pub(crate) struct LargeRecord {
+    base: Bytes,
+    operands: Operands,
     /// Result of merging the base and all operands, if a read has needed it.
     merged: OnceLock<Bytes>,
     /// Range that contains all write times.
@@ -57,8 +75,7 @@ impl LargeRecord {
         LargeRecord {
             peak_bytes: size_of::<LargeRecord>() + base.len(),
             base,
-            operands: Vec::new(),
-            operand_count: 0,
+            operands: Operands::NONE,
             merged: OnceLock::new(),
             written: view.written_min..=view.written_max,
         }
@@ -71,7 +88,7 @@ impl LargeRecord {
         }
 
         if self.has_operands() || is_operand(&self.base, record) {
-            self.push_operand(record.bytes);
+            self.push_operand(record)?;
         } else {
             let mut joined = Vec::new();
             match record.join_into(&self.base, &mut joined)? {
@@ -83,29 +100,40 @@ impl LargeRecord {
 
         let RecordView { written_min, written_max, .. } = record.view;
         self.written = written_min.min(*self.written.start())..=written_max.max(*self.written.end());
-        let merged_bytes = if self.has_operands() { self.unmerged_bytes() } else { 0 };
-        let bytes = size_of::<LargeRecord>() + self.base.len() + self.operands.capacity() + merged_bytes;
-        self.peak_bytes = self.peak_bytes.max(bytes);
+        let for_operands = match &self.operands {
+            Operands::Encoded(records) if records.is_empty() => 0,
+            Operands::Encoded(records) => records.capacity() + self.unmerged_bytes(),
+            // The merge counts twice, because a read may encode it.
+            Operands::Decoded { merged, bytes } => bytes + 2 * merged.approximate_size(),
+        };
+        self.peak_bytes = self.peak_bytes.max(size_of::<LargeRecord>() + self.base.len() + for_operands);
         Ok(true)
     }
 
-    fn push_operand(&mut self, record: &[u8]) {
-        put_bytes(&mut self.operands, record);
-        self.operand_count += 1;
-        if self.operands.len() >= self.base.len() * OPERANDS_TO_BASE_MAX
-            || self.kind() == Some(Record::SIBLINGS) && self.operand_count >= SIBLING_OPERANDS_MAX
-        {
+    fn push_operand(&mut self, record: &CheckedEntry<'_>) -> Result<(), DecodeError> {
+        if self.kind() == Some(Record::SIBLINGS) && !self.has_operands() {
+            self.operands = Operands::Decoded { merged: Box::new(Record::decode(&self.base)?), bytes: 0 };
+        }
+        match &mut self.operands {
+            Operands::Encoded(records) => put_bytes(records, record.bytes),
+            Operands::Decoded { merged, bytes } => {
+                merged.merge(&Record::decode(&record.to_shared())?);
+                *bytes += record.bytes.len();
+            }
+        }
+        if self.operands.bytes() >= self.base.len() * OPERANDS_TO_BASE_MAX {
             self.replace(self.merge_operands());
         }
+        Ok(())
     }
 
     fn replace(&mut self, merged: Bytes) {
-        (self.base, self.operands, self.operand_count) = (merged, Vec::new(), 0);
+        (self.base, self.operands) = (merged, Operands::NONE);
     }
 
     /// Returns whether a read may have to merge operands.
     pub(super) fn has_operands(&self) -> bool {
-        self.operand_count > 0
+        self.operands.bytes() > 0
     }
 
     /// Returns the kind byte, without merging operands.
@@ -115,21 +143,28 @@ impl LargeRecord {
 
     /// Returns the size of the base and the operands.
     pub(super) fn unmerged_bytes(&self) -> usize {
-        self.base.len() + self.operands.len()
+        self.base.len() + self.operands.bytes()
+    }
+
+    /// Returns the merged record if it is at hand in decoded form.
+    pub(crate) fn decoded(&self) -> Option<&Record> {
+        if let Operands::Decoded { merged, .. } = &self.operands { Some(merged) } else { None }
     }
 
     /// Returns the merged record in canonical encoding.
-    pub(super) fn bytes(&self) -> &Bytes {
+    pub(crate) fn bytes(&self) -> &Bytes {
         if self.has_operands() { self.merged.get_or_init(|| self.merge_operands()) } else { &self.base }
     }
 
-    fn operands(&self) -> impl Iterator<Item = &[u8]> {
-        let mut reader = ByteReader::from_slice(&self.operands);
-        std::iter::from_fn(move || reader.slice("operand").ok())
-    }
-
     fn merge_operands(&self) -> Bytes {
-        let records = || std::iter::once(&self.base[..]).chain(self.operands());
+        let operands = match &self.operands {
+            Operands::Encoded(records) => records,
+            Operands::Decoded { merged, .. } => return merged.to_bytes(),
+        };
+        let records = || {
+            let mut reader = ByteReader::from_slice(operands);
+            std::iter::once(&self.base[..]).chain(std::iter::from_fn(move || reader.slice("operand").ok()))
+        };
         let rows = LwwRecord::merge_all(records().filter_map(|record| latest_value(record).ok()?))
             .ok()
             .map(Record::Latest);

@@ -19,8 +19,9 @@ mod token_map;
 
 pub(crate) use arena::{ChunkPool, EntryPositions};
 pub(crate) use cursor::{BatchCursor, EntryBatch, MemtableCursor};
+pub(crate) use large::LARGE_FROM_BYTES;
 pub(crate) use posting_scan::MemtablePostingScan;
-pub(crate) use token_cursor::TokenEntries;
+pub(crate) use token_cursor::{StoredRecord, TokenEntries};
 
 use super::RwLock;
 use super::atomic::{AtomicU64, Ordering};

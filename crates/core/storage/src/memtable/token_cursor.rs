@@ -7,7 +7,6 @@ use crate::LogPosition;
 use crate::cursor::{ANY_TIME, Cursor, Direction};
 use crate::error::EngineError;
 use crate::members::is_tombstones_key;
-use bytes::Bytes;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::raw::{self, RecordView};
 use dunlin_types::{Hlc, Token};
@@ -27,6 +26,13 @@ pub(super) enum TokenKeys<'a> {
     Many(&'a KeyIndex),
 }
 
+/// A record as a memtable holds it.
+pub(crate) enum StoredRecord<'a> {
+    /// Encoded in the arena.
+    Small(&'a [u8]),
+    Large(&'a LargeRecord),
+}
+
 impl<'a> TokenEntries<'a> {
     /// Returns a key's encoded record and log position.
     #[inline]
@@ -34,12 +40,15 @@ impl<'a> TokenEntries<'a> {
         self.find(key).map(|(at, header)| (self.arena.record(at, &header), header.positions.visible))
     }
 
-    /// Like [`TokenEntries::get`], and also returns the record's shared buffer if it has one.
+    /// Like [`TokenEntries::get`], but leaves it to the caller in which form to read a large record.
     #[inline]
-    pub(crate) fn get_shared(&self, key: &[u8]) -> Option<(&'a [u8], Option<&'a Bytes>, LogPosition)> {
+    pub(crate) fn get_stored(&self, key: &[u8]) -> Option<(StoredRecord<'a>, LogPosition)> {
         let (at, header) = self.find(key)?;
-        let shared = self.arena.large(&header).map(LargeRecord::bytes);
-        Some((self.arena.record(at, &header), shared, header.positions.visible))
+        let stored = match self.arena.large(&header) {
+            Some(large) => StoredRecord::Large(large),
+            None => StoredRecord::Small(self.arena.record(at, &header)),
+        };
+        Some((stored, header.positions.visible))
     }
 
     /// Returns the log position of a key's last change.

@@ -5,8 +5,9 @@ use dunlin_storage::{Engine, EngineOptions, ReadMode};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{
-    Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, Token,
+    Actor, Context, Dot, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, Token,
 };
+use proptest::prelude::*;
 use std::sync::Arc;
 
 #[test]
@@ -70,4 +71,94 @@ fn version_that_newer_ones_include_is_read_only_once() {
     assert_eq!(blocks_read(expected.clone()), 0);
     engine.flush(None).expect("flush");
     assert!(blocks_read(expected) > 0);
+}
+
+/// Returns the write of a sibling of `bytes`, which supersedes the write `replaced` of the same actor unless that is 0.
+fn sibling(counter: u64, replaced: u64, bytes: usize) -> Record {
+    let dot = |counter| Dot { actor: Actor { host: HostId([1; 16]), generation: Generation(1) }, counter };
+    let mut context = Context::new();
+    if replaced > 0 {
+        context.add_dot(dot(replaced));
+    }
+    let value = RecordValue { written: Micros(counter), expires: None, data: Some(vec![7; bytes].into()) };
+    Record::Siblings(SiblingSet::detached(&context, dot(counter), value))
+}
+
+fn engine_with_key() -> (Engine, KeyRef<'static>) {
+    let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::default()).expect("open");
+    engine.create_table(TABLES[0], table_options(TABLES[0])).expect("create");
+    (engine, KeyRef::new(TABLES[0], Token(1), "key"))
+}
+
+/// Reads a record as an update does.
+fn read_for_update(engine: &Engine, at: KeyRef<'_>) -> Option<Record> {
+    let get = || engine.lock(at.token).get(at.table, at.key);
+    get().unwrap_or_else(|_| {
+        let pin = engine.pin(at);
+        engine.load(&pin, ReadMode::Blocking).expect("load");
+        get().expect("a pinned record is in memory")
+    })
+}
+
+#[test]
+fn update_beside_large_siblings_does_not_copy_them() {
+    let (engine, at) = engine_with_key();
+    let write = |counter, replaced| {
+        engine.merge(at, &sibling(counter, replaced, 10_000), Durability::Buffered).expect("write");
+        read_for_update(&engine, at).expect("a record")
+    };
+    let first_value = |record: &Record| match record {
+        Record::Siblings(set) => set.values()[0].1.data.as_ref().expect("a value").as_ptr(),
+        other => panic!("{other:?}"),
+    };
+    for counter in 1..=90 {
+        write(counter, 0);
+    }
+    // The other siblings are in the memtable, and then in an SSTable.
+    for counter in [91, 93] {
+        let (before, after) = (write(counter, counter - 1), write(counter + 1, counter));
+        assert_eq!(first_value(&before), first_value(&after), "write {counter}");
+        engine.flush(None).expect("flush");
+    }
+}
+
+#[test]
+fn update_reads_a_superseded_version_only_once() {
+    let (engine, at) = engine_with_key();
+    engine.merge(at, &sibling(1, 0, 100_000), Durability::Buffered).expect("write");
+    engine.flush(None).expect("flush");
+    let newest = sibling(2, 1, 100_000);
+    engine.merge(at, &newest, Durability::Buffered).expect("write");
+
+    let blocks = || engine.stats().cache_hits + engine.stats().cache_misses;
+    let blocks_read = [(); 2].map(|()| {
+        let before = blocks();
+        assert!(read_for_update(&engine, at).as_ref() == Some(&newest));
+        blocks() - before
+    });
+    assert!(blocks_read[0] > 0 && blocks_read[1] == 0, "{blocks_read:?}");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn update_and_read_find_the_merge_of_all_siblings(
+        steps in prop::collection::vec((1..40u64, 0..40u64, 0..10u8), 1..60),
+    ) {
+        let (engine, at) = engine_with_key();
+        let mut expected = Record::Siblings(SiblingSet::default());
+        for (counter, replaced, next) in steps {
+            let write = sibling(counter, replaced % counter, [10, 3000, 20_000][counter as usize % 3]);
+            engine.merge(at, &write, Durability::Buffered).expect("write");
+            expected.merge(&write);
+            let read = || engine.read(at, ReadMode::Blocking).expect("read").record;
+            match next {
+                0 => drop(engine.flush(None).expect("flush")),
+                1 => prop_assert!(read() == Some(expected.to_bytes())),
+                _ => {}
+            }
+            prop_assert!(read_for_update(&engine, at).as_ref() == Some(&expected));
+        }
+    }
 }

@@ -243,6 +243,13 @@ impl SiblingSet {
         }
     }
 
+    /// Returns whether [merging](SiblingSet::merge) `other` would leave this set as it is.
+    pub fn has_all_of(&self, other: &SiblingSet) -> bool {
+        let sets = [self, other];
+        self.includes(other)
+            && join_maps(sets.map(SiblingSet::map_bytes), |which, dot| sets[which].spares(dot)).equals[0]
+    }
+
     /// Merges another replica's record into this one. A write's value stays if both sides have one or if the other
     /// side has not seen the write, and so does each of its cells.
     pub fn merge(&mut self, other: &SiblingSet) {
