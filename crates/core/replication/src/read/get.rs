@@ -411,10 +411,7 @@ impl<'a> ReadExecutor<'a> {
             return Ok(record);
         }
 
-        // A digest does not show which versions a replica has, so fetch the full records.
-        self.query_full(
-            (self.fanout.responses.uncalled() & self.target.readable()) | self.tracker.digest_only(),
-        );
+        self.query_full(self.fanout.responses.uncalled() & self.target.readable());
         // At a local level, the other data centres are queried only if this one lacks the versions or is slow.
         let mut far = self.fanout.responses.uncalled() & !self.target.readable();
         let left = self.core.remaining(self.fanout.deadline);
@@ -423,11 +420,10 @@ impl<'a> ReadExecutor<'a> {
         let mut timer = self.core.timer(delay);
 
         loop {
+            // A digest does not show which versions a replica has. That of a slow replica may arrive only now.
+            self.query_full(self.tracker.digest_only());
             match self.tracker.merged() {
-                Ok(merged)
-                    if (self.covers(merged.as_ref(), &after) || self.has_all_that_remains(hinted))
-                        && self.tracker.digest_only().is_empty() =>
-                {
+                Ok(merged) if self.covers(merged.as_ref(), &after) || self.has_all_that_remains(hinted) => {
                     return if is_strong(self.target.level) { self.repair(merged).await } else { Ok(merged) };
                 }
                 Ok(_) => {}
@@ -486,10 +482,16 @@ impl<'a> ReadExecutor<'a> {
         self.tracker.step(self.fanout.responses.tally())
     }
 
-    /// Requests the full record from the next replica not yet queried. Returns `false` if there is none.
+    /// Queries the next replica not yet queried. Returns `false` if there is none.
     fn query_next_replica(&mut self) -> bool {
+        // Further copies of a large record would load the nodes just when they are slow.
+        let wanted = if self.purpose == ReadPurpose::Client && self.tracker.records().next().is_some() {
+            ReplicaReadKind::Digest
+        } else {
+            self.full_read_kind()
+        };
         let next = self.fanout.responses.next_spare(&self.order);
-        next.map(|index| self.query_full(Mask::single(index))).is_some()
+        next.map(|index| self.query(Mask::single(index), wanted, self.core.runtime.mono())).is_some()
     }
 
     /// Requests the full record from replicas, in place of any digest that they have sent.

@@ -151,6 +151,44 @@ fn slow_corrupt_or_unreachable_replica_is_replaced_by_another() {
 }
 
 #[test]
+fn speculative_retry_asks_for_a_digest_if_the_record_has_arrived() {
+    let cluster = RequestTestCluster::new(3, 3);
+    let value = "v".repeat(5000);
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key("k"), &value, Consistency::All)).await.unwrap();
+        cluster.net.calls.lock().unwrap().clear();
+        cluster.link(1, LinkState::Slow(100));
+        cluster.link(2, LinkState::Slow(100));
+        assert_eq!(cluster.values(0, &key("k"), Consistency::Quorum).await, [&*value]);
+    });
+    let calls = cluster.net.calls.lock().unwrap();
+    let wanted = calls.iter().filter_map(|(_, call)| match &call.request {
+        ReplicaRequest::Read(read) => Some(read.wanted),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(wanted), [ReplicaReadKind::Digest; 2]);
+}
+
+#[test]
+fn read_after_a_context_fetches_the_record_of_a_late_digest() {
+    // One of them is queried first, and the other by the speculative retry.
+    for (holder, other) in [(1, 2), (2, 1)] {
+        let cluster = RequestTestCluster::new(3, 3);
+        let [old, new] = ["old", "new"].map(|value| value.repeat(2000));
+        cluster.sim.run(async {
+            cluster.put(0, cluster.write(&key("k"), &old, Consistency::All)).await.unwrap();
+            cluster.mark_down(holder, &[0, other]);
+            let written = cluster.put(holder, cluster.write(&key("k"), &new, Consistency::One)).await;
+            cluster.link(holder, LinkState::Slow(80));
+
+            let after = Some(context(written.unwrap()));
+            let found = cluster.get(0, GetRequest { after, ..cluster.read(&key("k"), Consistency::Quorum) });
+            assert!(dunlin_testcluster::visible_values(found.await.unwrap()) == [&*new], "node {holder}");
+        });
+    }
+}
+
+#[test]
 fn too_few_live_replicas_are_unavailable() {
     let cluster = RequestTestCluster::new(3, 3);
     cluster.mark_down(0, &[1, 2]);
