@@ -85,7 +85,9 @@ struct Copy {
 
 impl Copy {
     fn merge(&mut self, other: &Copy) {
+        let before = self.set.clone();
         self.set.merge(&other.set);
+        assert_eq!(before.has_all_of(&other.set), before == self.set);
         self.history.extend(&other.history);
     }
 
