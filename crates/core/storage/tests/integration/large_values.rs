@@ -154,7 +154,7 @@ proptest! {
             expected.merge(&write);
             let read = || engine.read(at, ReadMode::Blocking).expect("read").record;
             match next {
-                0 => drop(engine.flush(None).expect("flush")),
+                0 => engine.flush(None).expect("flush"),
                 1 => prop_assert!(read() == Some(expected.to_bytes())),
                 _ => {}
             }
