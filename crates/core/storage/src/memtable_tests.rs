@@ -5,13 +5,12 @@ use crate::cursor::{Cursor, SeekPosition};
 use crate::memtable::{BatchCursor, ChunkPool, Memtable, MemtableCursor, MemtablePostingScan, StoredRecord};
 use crate::terms::TermExtractor;
 use bytes::Bytes;
+use dunlin_testkit::engine::sibling;
 use dunlin_types::record::raw::latest_value;
 use dunlin_types::record::row::{RawRow, Row, RowCell};
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::schema::IndexId;
-use dunlin_types::{
-    Actor, CheckedRecord, Context, Dot, Generation, HostId, Micros, Record, RecordBytes, RecordValue, Token,
-};
+use dunlin_types::{CheckedRecord, HostId, Micros, Record, RecordBytes, RecordValue, Token};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -191,17 +190,6 @@ fn overwrites_of_a_collection_leave_nothing_behind() {
     let grown: u64 = (2..=5000).map(|n| merge(&memtable, &overwrite(n))).sum();
     assert!(grown < 16 << 10, "{grown}");
     assert_eq!(memtable.get(Token(5), b"k", |found, _| found.to_vec()).unwrap(), overwrite(5000).to_bytes());
-}
-
-/// Returns the write of a sibling of `bytes`, which supersedes the write `replaced` of the same actor unless that is 0.
-fn sibling(counter: u64, replaced: u64, bytes: usize) -> Record {
-    let dot = |counter| Dot { actor: Actor { host: HostId([1; 16]), generation: Generation(1) }, counter };
-    let mut context = Context::new();
-    if replaced > 0 {
-        context.add_dot(dot(replaced));
-    }
-    let value = RecordValue { written: Micros(counter), expires: None, data: Some(vec![7; bytes].into()) };
-    Record::Siblings(SiblingSet::detached(&context, dot(counter), value))
 }
 
 fn shared(memtable: &Memtable) -> Bytes {

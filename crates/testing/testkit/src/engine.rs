@@ -2,9 +2,12 @@
 
 use crate::fs::MemFs;
 use dunlin_storage::{Engine, EngineError, EngineOptions, LogPosition, ReadMode, TableOptions};
-use dunlin_types::record::LwwRecord;
+use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::schema::{Compaction, Compression};
-use dunlin_types::{HostId, KeyRef, Micros, Record, RecordValue, TableId, Token, TokenRange, TokenRanges};
+use dunlin_types::{
+    Actor, Context, Dot, Generation, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token, TokenRange,
+    TokenRanges,
+};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -23,6 +26,17 @@ pub fn example() -> (Engine, TableId, Record) {
     engine.create_table(table, options).expect("the disk works");
     let value = RecordValue { written: Micros(1), expires: None, data: Some("hello".into()) };
     (engine, table, Record::Latest(LwwRecord::new(HostId([1; 16]), value)))
+}
+
+/// Returns the write of a sibling of `bytes`, which supersedes the write `replaced` of the same actor unless that is 0.
+pub fn sibling(counter: u64, replaced: u64, bytes: usize) -> Record {
+    let dot = |counter| Dot { actor: Actor { host: HostId([1; 16]), generation: Generation(1) }, counter };
+    let mut context = Context::new();
+    if replaced > 0 {
+        context.add_dot(dot(replaced));
+    }
+    let value = RecordValue { written: Micros(counter), expires: None, data: Some(vec![7; bytes].into()) };
+    Record::Siblings(SiblingSet::detached(&context, dot(counter), value))
 }
 
 /// Result of [`EngineExt::get`].

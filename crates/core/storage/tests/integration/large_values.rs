@@ -2,13 +2,20 @@
 
 use crate::support::{TABLES, latest, table_options};
 use dunlin_storage::{Engine, EngineOptions, ReadMode};
+use dunlin_testkit::engine::sibling;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{
-    Actor, Context, Dot, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, Token,
+    Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, Token,
 };
 use proptest::prelude::*;
 use std::sync::Arc;
+
+fn engine_with_key() -> (Engine, KeyRef<'static>) {
+    let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::default()).expect("open");
+    engine.create_table(TABLES[0], table_options(TABLES[0])).expect("create");
+    (engine, KeyRef::new(TABLES[0], Token(1), "key"))
+}
 
 #[test]
 fn large_record_references_its_block_and_a_small_neighbour_does_not() {
@@ -35,9 +42,7 @@ fn large_record_references_its_block_and_a_small_neighbour_does_not() {
 
 #[test]
 fn version_that_newer_ones_include_is_read_only_once() {
-    let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::default()).expect("open");
-    engine.create_table(TABLES[0], table_options(TABLES[0])).expect("create");
-    let at = KeyRef::new(TABLES[0], Token(1), "key");
+    let (engine, at) = engine_with_key();
     let mut all = SiblingSet::default();
     let mut write = |host: u8, counter: u64| {
         let mut set = SiblingSet::default();
@@ -71,23 +76,6 @@ fn version_that_newer_ones_include_is_read_only_once() {
     assert_eq!(blocks_read(expected.clone()), 0);
     engine.flush(None).expect("flush");
     assert!(blocks_read(expected) > 0);
-}
-
-/// Returns the write of a sibling of `bytes`, which supersedes the write `replaced` of the same actor unless that is 0.
-fn sibling(counter: u64, replaced: u64, bytes: usize) -> Record {
-    let dot = |counter| Dot { actor: Actor { host: HostId([1; 16]), generation: Generation(1) }, counter };
-    let mut context = Context::new();
-    if replaced > 0 {
-        context.add_dot(dot(replaced));
-    }
-    let value = RecordValue { written: Micros(counter), expires: None, data: Some(vec![7; bytes].into()) };
-    Record::Siblings(SiblingSet::detached(&context, dot(counter), value))
-}
-
-fn engine_with_key() -> (Engine, KeyRef<'static>) {
-    let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::default()).expect("open");
-    engine.create_table(TABLES[0], table_options(TABLES[0])).expect("create");
-    (engine, KeyRef::new(TABLES[0], Token(1), "key"))
 }
 
 /// Reads a record as an update does.
