@@ -223,8 +223,8 @@ fn write_beside_large_siblings_seldom_rewrites_them() {
         merge(&memtable, &sibling(*counter, counter - 1, 10_000));
         size() < before + 10_000
     });
-    assert_eq!(rewrites.count(), 3);
-    assert!(memtable.bytes() < 5_000_000, "{}", memtable.bytes());
+    assert_eq!(rewrites.count(), 8);
+    assert!(memtable.bytes() < 4_000_000, "{}", memtable.bytes());
 }
 
 proptest! {

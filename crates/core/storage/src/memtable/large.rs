@@ -20,7 +20,7 @@ use std::sync::OnceLock;
 pub(crate) const LARGE_FROM_BYTES: usize = 16 << 10;
 /// Size of a row in bytes from which writes of elements are kept as operands.
 const ELEMENT_OPERANDS_FROM_BYTES: usize = 192;
-/// Size of the operands, as a multiple of the record's, at which a write merges them. An operand with one small
+/// Size of a row's operands, as a multiple of its own, at which a write merges them. An operand with one small
 /// element is about four times as large as that element within the row.
 const OPERANDS_TO_BASE_MAX: usize = 2;
 
@@ -114,14 +114,19 @@ impl LargeRecord {
         if self.kind() == Some(Record::SIBLINGS) && !self.has_operands() {
             self.operands = Operands::Decoded { merged: Box::new(Record::decode(&self.base)?), bytes: 0 };
         }
-        match &mut self.operands {
-            Operands::Encoded(records) => put_bytes(records, record.bytes),
+        let bytes_max = match &mut self.operands {
+            Operands::Encoded(records) => {
+                put_bytes(records, record.bytes);
+                self.base.len() * OPERANDS_TO_BASE_MAX
+            }
             Operands::Decoded { merged, bytes } => {
                 merged.merge(&Record::decode(&record.to_shared())?);
                 *bytes += record.bytes.len();
+                // A sibling is hardly larger as an operand than within the record.
+                self.base.len()
             }
-        }
-        if self.operands.bytes() >= self.base.len() * OPERANDS_TO_BASE_MAX {
+        };
+        if self.operands.bytes() >= bytes_max {
             self.replace(self.merge_operands());
         }
         Ok(())
