@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [advisories, "workflows,package,workspaces,macos", "clients,openapi,sqlite", "book,demo", "upgrade,chaos", old-format, chaos-large, "containers,chaos-containers", size, helm, hostile, cost, differential, slow-tests, "determinism,planted", simulation, simulation-shipped, "simulation-paxos,simulation-watch", simulation-indexes, simulation-availability, simulation-topology]
+        steps: [advisories, "workflows,package,workspaces,macos", "clients,openapi,sqlite", "book,demo", "upgrade,chaos", old-format, chaos-large, "containers,chaos-containers", size, helm, hostile, cost, differential, slow-tests, "determinism,planted", simulation, simulation-shipped, "simulation-paxos,simulation-watch", simulation-indexes, simulation-availability, simulation-topology, simulation-places, simulation-merging]
     # Debian with the current stable Rust. Fault injection creates namespaces and mounts, which needs privileges.
     # The memory limits of the size step need the host's control groups.
     container:

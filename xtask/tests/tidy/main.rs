@@ -10,6 +10,7 @@ mod dependencies;
 mod documents;
 mod imports;
 mod modules;
+mod nightly;
 mod repository;
 mod stored_types;
 mod structure;
