@@ -14,6 +14,7 @@ use dunlin_cql::CqlReply;
 use dunlin_types::random::SeededRng;
 use dunlin_types::time::{Nanos, SECOND};
 use futures::future::{Either, FutureExt, select};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -23,6 +24,9 @@ pub struct SimClient {
     pub(super) workload: Arc<Workload>,
     pub(super) rng: SeededRng,
     pub(super) tokens: Tokens,
+    /// Tokens of upserts to rows of several cells, and of the writes that followed them without a read. After a conflict,
+    /// they cover only those writes, so a deletion with one would leave the other cells as a row without a value.
+    pub(super) unread_tokens: BTreeSet<String>,
     /// Conditional statements and increments to send again when the workload ends.
     pub(super) late_retries: Vec<LateRetry>,
     is_native: bool,
@@ -41,6 +45,7 @@ impl SimClient {
             rng,
             is_native,
             tokens: Tokens::default(),
+            unread_tokens: BTreeSet::new(),
             late_retries: Vec::new(),
             violations: Vec::new(),
         }

@@ -50,8 +50,14 @@ impl SimClient {
         match (outcome, &reply.last) {
             (WriteOutcome::Acknowledged(at), Some(response)) => {
                 if let Some((key, text)) = prepared.key.zip(response.field("context")) {
-                    // The new context covers the supplied context and this write; for an upsert, this write
-                    // and whatever it superseded.
+                    let given = prepared.token.as_ref();
+                    if self.workload.options.has_rows()
+                        && given.is_none_or(|token| self.unread_tokens.contains(&token.text))
+                    {
+                        self.unread_tokens.insert(text.to_owned());
+                    }
+
+                    // The new context covers at least the supplied context and this write.
                     let none = ObservedContext { shown: Vec::new(), at };
                     let mut seen = prepared.token.map_or(none, |token| token.seen);
                     seen.shown.extend(prepared.ids);
@@ -120,6 +126,8 @@ impl SimClient {
         let range = self.draw_deleted_range(key, class);
         let is_delete = range.is_some() || (class != KeyClass::Contextual && self.rng.chance(0.15));
         let token = self.tokens.draw(key, class, &mut self.rng).filter(|_| range.is_none()).cloned();
+        // Deletions that leave cells are checked by the workload of places.
+        let token = token.filter(|token| !(is_delete && self.unread_tokens.contains(&token.text)));
         let timestamp = (class == KeyClass::Timestamped).then(|| self.timestamp());
         let basis = match (&token, timestamp, class) {
             (Some(token), _, _) => Basis::Context(token.seen.clone()),

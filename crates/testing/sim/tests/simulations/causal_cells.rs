@@ -130,6 +130,20 @@ fn upsert_that_leaves_a_conflict_returns_a_context_without_it() {
 }
 
 #[test]
+fn deletion_with_the_context_of_an_upsert_keeps_the_conflict_beside_it() {
+    run(SimOptions { repair_interval_s: 0, ..options(3) }, "'dc1': 3", |script| async move {
+        create_row(&script).await;
+        script.execute(0, "INSERT INTO ks.t (k, v, w) VALUES ('a', 'one', 'first')").await;
+        script.execute(0, "INSERT INTO ks.t (k, v, w) VALUES ('a', 'two', 'second') USING CONTEXT ''").await;
+        let token = context(&script.execute(0, "INSERT INTO ks.t (k, v) VALUES ('a', 'both')").await);
+        script.execute(0, &format!("DELETE FROM ks.t USING CONTEXT '{token}' WHERE k = 'a'")).await;
+        let mut found = rows(&script, 1).await;
+        found.sort();
+        assert_eq!(found, ["\\N\tfirst", "\\N\tsecond"]);
+    });
+}
+
+#[test]
 fn partial_writes_wait_for_the_upgrade_of_every_member_and_only_once() {
     let upgrading =
         SimOptions { places: Some(SimPlaces { upgrades: true }), duration: 1 << 32, ..options(3) };

@@ -32,6 +32,13 @@ fn fixed_seed_range_has_no_violations() {
     assert_clean((5000..5012).collect());
 }
 
+/// Regression: a client deleted a row with the token of an upsert, and took the cells that remained for a fault.
+#[test]
+#[ignore = "slow: run by `cargo xtask check`"]
+fn workload_leaves_no_row_without_a_value() {
+    assert_clean(vec![1_799_518_213_011_077]);
+}
+
 #[test]
 #[ignore = "slow: run by `cargo xtask check`"]
 fn watchers_receive_every_kind_of_change_and_are_deterministic() {
