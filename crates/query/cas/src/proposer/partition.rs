@@ -287,9 +287,12 @@ impl PartitionProposer {
             if self.reads_alone || batch.is_full() {
                 break;
             }
-            match batch.add(submission).await {
-                Ok(outcome) => self.deciding.push((Arc::clone(submission), outcome)),
-                Err(error) => submission.complete(Err(error)),
+            // Costly conditions may take longer than the operations behind them wait.
+            if submission.is_awaited(self.proposer.core.runtime.mono()) {
+                match batch.add(submission).await {
+                    Ok(outcome) => self.deciding.push((Arc::clone(submission), outcome)),
+                    Err(error) => submission.complete(Err(error)),
+                }
             }
             evaluated += 1;
         }

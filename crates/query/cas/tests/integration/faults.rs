@@ -1,7 +1,7 @@
 //! Conditional statements with failed replicas, competing proposers, several data centres and layout changes.
 
 use crate::statement::CasCluster;
-use crate::statement::NumberStatement::{Increment, Insert};
+use crate::statement::NumberStatement::{Forbidden, Increment, Insert};
 use dunlin_cas::CasRequest;
 use dunlin_peers::message::ReplicaRequest;
 use dunlin_peers::view::hedge::HedgedOperation;
@@ -238,6 +238,21 @@ fn statement_that_was_never_proposed_is_not_applied() {
         let error = cluster.cas(first, request).await.unwrap_err();
         assert_eq!((error.code, error.applied), (ErrorCode::Unavailable, Some(WriteApplied::No)));
         assert_eq!(error.consistency, Some(Consistency::Serial));
+    });
+}
+
+/// Regression: a batch of costly conditions kept its proposer busy for minutes after they had timed out.
+#[test]
+fn statement_that_times_out_in_its_batch_is_not_evaluated() {
+    with_replicas(async |cluster, [first, second, third]| {
+        for node in [second, third] {
+            cluster.link(node, LinkState::Slow(30));
+        }
+        let late = CasRequest { timeout: Duration::from_millis(40), ..cluster.conditional(Forbidden) };
+        let (late, _) = futures::join!(cluster.cas(first, late), cluster.decide(first, Increment(0)));
+        let error = late.unwrap_err();
+        assert_eq!((error.code, error.applied), (ErrorCode::WriteTimeout, Some(WriteApplied::No)));
+        assert_eq!(cluster.serial_texts(first).await, ["1"]);
     });
 }
 

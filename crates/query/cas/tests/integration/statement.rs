@@ -33,6 +33,8 @@ pub enum NumberStatement {
     Reset(u16),
     /// Deletes all rows of a `last_write_wins` table, and reads only the first.
     Clear,
+    /// Panics if it is evaluated.
+    Forbidden,
 }
 
 struct NumberEvaluator;
@@ -56,6 +58,7 @@ impl CasEvaluator for NumberEvaluator {
             }
             NumberStatement::Reset(row) => vec![delete(0..u16::MAX), set(row, 1, "1")],
             NumberStatement::Clear => vec![ChangeKind::DeleteRange(KeyRange::rows()).into()],
+            NumberStatement::Forbidden => panic!("the statement was evaluated"),
         };
         Ok(CasDecision::Apply(changes.into()))
     }
@@ -142,7 +145,7 @@ impl CasCluster {
         let rows = match statement {
             NumberStatement::Insert(row) | NumberStatement::Increment(row) => KeyRange::single(&suffix(row)),
             NumberStatement::Reset(_) => KeyRange::rows(),
-            NumberStatement::Clear => KeyRange::single(&suffix(0)),
+            NumberStatement::Clear | NumberStatement::Forbidden => KeyRange::single(&suffix(0)),
         };
         let deleted = matches!(statement, NumberStatement::Clear).then(KeyRange::rows).into_iter().collect();
         let statement = codec::encode(&statement);
