@@ -13,16 +13,17 @@ use std::sync::Arc;
 
 fn engine_with_key() -> (Engine, KeyRef<'static>) {
     let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::default()).expect("open");
-    engine.create_table(TABLES[0], table_options(TABLES[0])).expect("create");
+    for table in TABLES {
+        engine.create_table(table, table_options(table)).expect("create");
+    }
     (engine, KeyRef::new(TABLES[0], Token(1), "key"))
 }
 
 #[test]
 fn large_record_references_its_block_and_a_small_neighbour_does_not() {
-    let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::default()).expect("open");
+    let (engine, _) = engine_with_key();
     // One table is compressed, and the other is not.
     for table in TABLES {
-        engine.create_table(table, table_options(table)).expect("create");
         let at = |token| KeyRef::new(table, Token(token), "key");
         let records = [(1, 10, false), (2, 200_000, true)].map(|(token, bytes, is_shared)| {
             let data = Some(vec![7; bytes].into());
