@@ -1,6 +1,6 @@
 //! Establishment of outgoing connections, and classification of connection failures.
 
-use super::endpoint;
+use super::endpoint::{self, HANDSHAKE_TIMEOUT};
 use super::frame::{self, LANES};
 use super::log_limiter::PeerLogLimiter;
 use super::state::TransportShared;
@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Timeout for one connection attempt.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the peer's first response to a connection attempt. Short, because calls to a dead peer wait for it.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reason why a connection could not be established or was closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,6 +100,8 @@ const NO_CERTIFICATE: u8 = 116;
 const NO_COMMON_PROTOCOL: u8 = 120;
 const NO_RESPONSE: &str =
     "no response: check that a node is running at that address and that UDP is not blocked";
+const UNFINISHED: &str =
+    "the handshake timed out: check the load of both nodes, and the link for lost packets";
 
 /// Established outgoing connection that the peer has accepted, with one stream per lane.
 pub(super) struct Dialled {
@@ -128,19 +130,30 @@ pub(super) async fn connect(shared: &TransportShared, to: SocketAddr) -> Result<
     done
 }
 
+/// Lets one attempt begin in each round of the scheduler. Attempts that begin together share the thread and end
+/// together, so with many peers or little CPU time they would all time out, again and again. A limit on running
+/// attempts would make a live peer wait for the dead ones.
+async fn wait_for_turn(shared: &TransportShared) {
+    let _turn = shared.dial_turn.lock().await;
+    tokio::task::yield_now().await;
+}
+
 async fn attempt(shared: &TransportShared, to: SocketAddr) -> Result<Dialled, ConnectionFailure> {
+    wait_for_turn(shared).await;
     let tls = shared.tls.lock().clone();
     let (config, verifier) = endpoint::client_config(&tls).map_err(ConnectionFailure::other)?;
-    let attempt = async {
-        let connecting =
-            shared.endpoint.connect_with(config, to, SERVER_NAME).map_err(|error| match error {
-                ConnectError::InvalidRemoteAddress(_) if to.is_ipv6() => ConnectionFailure::other(
-                    "this node listens on an IPv4 address and cannot reach an IPv6 one (internode.address)",
-                ),
-                other => ConnectionFailure::other(other),
-            })?;
+    let mut connecting =
+        shared.endpoint.connect_with(config, to, SERVER_NAME).map_err(|error| match error {
+            ConnectError::InvalidRemoteAddress(_) if to.is_ipv6() => ConnectionFailure::other(
+                "this node listens on an IPv4 address and cannot reach an IPv6 one (internode.address)",
+            ),
+            other => ConnectionFailure::other(other),
+        })?;
 
-        let failure = |error: ConnectionError| ConnectionFailure::from_handshake(&error, &verifier, &tls);
+    let failure = |error: ConnectionError| ConnectionFailure::from_handshake(&error, &verifier, &tls);
+    let response = timeout_at(Instant::now() + RESPONSE_TIMEOUT, connecting.handshake_data()).await;
+    response.map_err(|_| ConnectionFailure::other(NO_RESPONSE))?.map_err(failure)?;
+    let handshake = async {
         let connection = connecting.await.map_err(failure)?;
         match open(&connection).await {
             Some(lanes) => {
@@ -149,10 +162,9 @@ async fn attempt(shared: &TransportShared, to: SocketAddr) -> Result<Dialled, Co
             None => Err(failure(connection.closed().await)),
         }
     };
-
-    timeout_at(Instant::now() + CONNECT_TIMEOUT, attempt)
+    timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, handshake)
         .await
-        .unwrap_or_else(|_| Err(ConnectionFailure::other(NO_RESPONSE)))
+        .map_err(|_| ConnectionFailure::other(UNFINISHED))?
 }
 
 /// Opens the lane streams and waits until the peer has accepted the connection. Returns `None` if the

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// Time without incoming packets after which a connection is closed. Gossip detects a dead peer much sooner.
 const IDLE_TIMEOUT_MS: u32 = 10_000;
+/// Timeout for a handshake with a peer that has responded, on either side.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which the dialling side sends keep-alives on an idle connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// Round-trip time assumed before the first measurement. With the library's default of 333 ms, a lost first

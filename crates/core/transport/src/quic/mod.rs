@@ -138,6 +138,7 @@ impl QuicTransport {
             server_config,
             handler: OnceLock::new(),
             peers: Mutex::new(BTreeMap::new()),
+            dial_turn: tokio::sync::Mutex::new(()),
             traffic_by_name: Mutex::new(BTreeMap::new()),
             counters: TransportCounters::default(),
             log_limiter: PeerLogLimiter::default(),

@@ -2,6 +2,7 @@
 
 use super::cert_rotation;
 use super::dial::{Cause, ConnectionFailure, chain};
+use super::endpoint::HANDSHAKE_TIMEOUT;
 use super::frame::{self, ResponseStatus};
 use super::lane::{InboundSession, serve_lane};
 use super::log_limiter::PeerLogLimiter;
@@ -16,14 +17,11 @@ use futures::future::{Either, select};
 use quinn::{Connection, RecvStream, SendStream};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of concurrent handshakes. One costs as much CPU as a thousand requests.
 const HANDSHAKES_MAX: usize = 32;
-/// Timeout for an incoming handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of open connections; further incoming ones are rejected.
 const CONNECTIONS_MAX: usize = 4096;
 

@@ -149,6 +149,8 @@ pub(super) struct TransportShared {
     pub(super) server_config: quinn::ServerConfig,
     pub(super) handler: OnceLock<Arc<dyn Handler>>,
     pub(super) peers: Mutex<BTreeMap<SocketAddr, Arc<OutboundPeer>>>,
+    /// Queue of the connection attempts that have not begun.
+    pub(super) dial_turn: tokio::sync::Mutex<()>,
     pub(super) traffic_by_name: Mutex<BTreeMap<String, Arc<PeerTraffic>>>,
     pub(super) counters: TransportCounters,
     /// Rate limiter for log messages about outgoing connections.

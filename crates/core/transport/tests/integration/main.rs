@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, missing_docs)]
 
 mod certificates;
+mod handshakes;
 mod traffic;
 mod workers;
 
