@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Delays every poll, like a thread that seldom gets a core.
+/// Delays every poll, like a thread that rarely gets a core.
 struct Starved;
 
 impl TaskObserver for Starved {

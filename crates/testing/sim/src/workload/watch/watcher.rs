@@ -128,7 +128,7 @@ impl SimWatcher {
         Ok(Some(page))
     }
 
-    /// Executes a poll that continues `since` a token. Watchers draw their scopes, so they would seldom share a round. In
+    /// Executes a poll that continues `since` a token. Watchers draw their scopes, so they would rarely share a round. In
     /// one run of four, the poll therefore has companions with this token and the one before, which are then cancelled.
     async fn execute_in_company(
         &mut self,
