@@ -165,7 +165,8 @@ impl SimClient {
         Ok(())
     }
 
-    /// Returns the rows of a query. Tries `level` first, and other levels if that fails.
+    /// Returns the rows of a query. Tries `level` first, and other levels if that fails, or if fallback replicas
+    /// have answered for a slow owner.
     async fn select_converged(
         &mut self,
         machine: u32,
@@ -177,8 +178,9 @@ impl SimClient {
         for level in levels.take(FINAL_ATTEMPTS_MAX) {
             let ready = self.cluster.running(machine).filter(|_| self.cluster.is_ready(machine));
             if let Some(running) = ready.or_else(|| self.node())
-                && let Some((_, rows)) =
+                && let Some((read, rows)) =
                     self.select_rows_at(level, false, running, clauses, page_rows).await?
+                && read.level == level
             {
                 return Ok(rows);
             }

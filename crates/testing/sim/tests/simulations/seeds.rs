@@ -39,6 +39,15 @@ fn workload_leaves_no_row_without_a_value() {
     assert_clean(vec![1_799_518_213_011_077]);
 }
 
+/// Regression: after healing, a fallback replica answered for a slow owner, and its reply was compared with a scan.
+#[test]
+#[ignore = "slow: run by `cargo xtask check`"]
+fn filtered_queries_are_compared_only_if_the_owners_have_answered() {
+    let mut plan = SimPlan::from_seed(1_799_537_121_000_104);
+    plan.options = plan.options.with_indexes();
+    assert_eq!(run(&plan).violations, []);
+}
+
 #[test]
 #[ignore = "slow: run by `cargo xtask check`"]
 fn watchers_receive_every_kind_of_change_and_are_deterministic() {
