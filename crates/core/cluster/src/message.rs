@@ -118,7 +118,8 @@ pub struct SchemaMessage {
     pub ballot: Ballot,
     /// Version of the sender's schema.
     pub version: SchemaStamp,
-    /// Schema version that the sender believes the receiver has.
+    /// Schema version that the sender believes the receiver has. With the version of the empty schema, each side sends
+    /// its whole schema.
     pub base: SchemaStamp,
     /// Changes in the sender's schema since `base`.
     #[serde(with = "schema_json")]

@@ -33,8 +33,10 @@ pub const LONE: &str = "lone";
 pub const LOAD: &str = "load";
 /// Gossip key for the hash of the node's chain. Peers with a different hash fetch it.
 pub const CHAIN_DIGEST: &str = "chain_digest";
-/// Gossip key for the digest of the node's schema.
+/// Gossip key for the version of the node's schema.
 pub const SCHEMA_DIGEST: &str = "schema_digest";
+/// Gossip key for the checksum of the node's schema. Peers with the same version and another checksum merge their schemas.
+pub const SCHEMA_CHECKSUM: &str = "schema_checksum";
 /// Gossip key for the node's software version. Text.
 pub const VERSION: &str = "version";
 /// Gossip key for the newest internode protocol revision that the node supports, as decimal text.

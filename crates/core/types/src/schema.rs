@@ -3,7 +3,8 @@
 //! A majority of the members agrees on each change in turn, so all committed schemas form one linear history.
 //! Each definition is a register tagged with the stamp of the change that set it; a drop leaves a register
 //! with no definition. The largest stamp is the schema version. A node with an older version catches up by
-//! fetching the registers returned by [`Schema::since`].
+//! fetching the registers returned by [`Schema::since`]. Only a rollback can fork the history: schemas of one version
+//! then differ in [`Schema::checksum`], and are merged as a whole.
 
 mod column;
 mod column_type;
@@ -263,6 +264,9 @@ impl Schema {
     pub fn set_keyspace(&mut self, name: &str, stamp: SchemaStamp, value: Option<KeyspaceDef>) {
         if value.is_none() {
             self.revoke_all(&Resource::Keyspace(name.to_owned()), stamp);
+        }
+        // A merged fork can have left definitions in a dropped keyspace. They must not appear in a new one.
+        if value.is_none() || self.keyspaces.get(name).is_some_and(|register| register.value.is_none()) {
             drop_all(&mut self.tables, name, stamp);
             drop_all(&mut self.types, name, stamp);
         }
@@ -371,8 +375,26 @@ impl Schema {
         }
     }
 
+    /// Returns whether merging `other` would change no definition. The time follows the size of `other`.
+    pub fn includes(&self, other: &Schema) -> bool {
+        includes(&self.keyspaces, &other.keyspaces)
+            && includes(&self.roles, &other.roles)
+            && includes(&self.settings, &other.settings)
+            && includes_by_keyspace(&self.types, &other.types)
+            && includes_by_keyspace(&self.tables, &other.tables)
+    }
+
+    /// Returns a hash of the stamps of all definitions. Nodes compare it, so every release must compute it alike.
+    pub fn checksum(&self) -> [u8; 32] {
+        let mut hasher = blake3::Hasher::new();
+        for (time, host) in self.stamps() {
+            hasher.update(&time.0.to_be_bytes()).update(&host.0);
+        }
+        hasher.finalize().into()
+    }
+
     /// Returns the schema version: the stamp of the latest change. Of two committed schemas, the one with the
-    /// larger version descends from the other.
+    /// larger version descends from the other, unless a rollback has forked their history.
     pub fn version(&self) -> SchemaStamp {
         self.latest.unwrap_or((Hlc::default(), HostId::NONE))
     }
@@ -410,6 +432,17 @@ fn set_since<T: Clone>(registers: &RegisterMap<T>, version: SchemaStamp) -> Regi
 fn set_since_by_keyspace<T>(registers: &KeyspaceRegisters<T>, version: SchemaStamp) -> KeyspaceRegisters<T> {
     let later = registers.iter().map(|(keyspace, named)| (keyspace.clone(), set_since(named, version)));
     later.filter(|(_, named)| !named.is_empty()).collect()
+}
+
+/// Returns whether `registers` has each of `others`, or a later one of its name.
+fn includes<T>(registers: &RegisterMap<T>, others: &RegisterMap<T>) -> bool {
+    others.iter().all(|(name, other)| registers.get(name).is_some_and(|own| own.stamp >= other.stamp))
+}
+
+/// Like [`includes`], for each keyspace.
+fn includes_by_keyspace<T>(registers: &KeyspaceRegisters<T>, others: &KeyspaceRegisters<T>) -> bool {
+    let none = RegisterMap::new();
+    others.iter().all(|(keyspace, named)| includes(registers.get(keyspace).unwrap_or(&none), named))
 }
 
 /// Drops the definitions of `keyspace` that were set before `stamp`.

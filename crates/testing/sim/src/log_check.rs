@@ -72,6 +72,7 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("discarding hints from before a restore", &[]),
     // Crashes, power losses and restarts must not cause this message.
     ("replaced by an older copy", &["rollback", "rollback-part", "flip-log"]),
+    ("schema changes that a rollback had lost", &["rollback", "rollback-part", "flip-log"]),
     // After a rollback or restore, a part that is put back can be newer than the commit log and the schema.
     ("corruption found in the commit log", &["flip-log", "rollback-part"]),
     ("this table directory matches no table in the schema", &["rollback-part"]),

@@ -237,7 +237,8 @@ impl Gossiper {
             if state.stopping || state.gossip.cluster().is_none() {
                 return;
             }
-            (differs(key::CHAIN_DIGEST), differs(key::SCHEMA_DIGEST), state.address(peer))
+            let schema = differs(key::SCHEMA_DIGEST) || state.has_forked_schema(peer);
+            (differs(key::CHAIN_DIGEST), schema, state.address(peer))
         };
 
         if let Some(address) = address

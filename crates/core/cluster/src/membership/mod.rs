@@ -302,7 +302,7 @@ impl PeerSync for MembershipCallbacks {
                 return false;
             };
             // Invariant D10: the schema limits what a repair allows to be purged.
-            let agrees = core.state.lock().agrees_on(peer, key::SCHEMA_DIGEST);
+            let agrees = core.state.lock().agrees_on(peer, key::SCHEMA_CHECKSUM);
             (agrees || distributor.exchange_schema_with(peer).await) && rollback.exchange_progress(peer).await
         })
     }

@@ -134,6 +134,7 @@ impl MembershipCore {
             gossip,
             chain,
             draft: None,
+            schema_checksum: schema.checksum(),
             schema,
             schema_ballot: acceptor.ballot(),
             member,

@@ -72,16 +72,16 @@ impl SchemaDistributor {
     async fn apply_schema_inner(&self, ballot: Ballot, delta: Schema) -> Result<(), MetadataError> {
         let _guard = self.applying_schema.lock().await;
         let before = self.core.committed().schema;
-        let mut schema = Schema::clone(&before);
-        schema.merge(&delta);
         // The same change can arrive from both the proposer and a peer.
-        if schema.version() == before.version() {
+        if before.includes(&delta) {
             return Ok(());
         }
-        debug_assert!(
-            schema.version() > before.version(),
-            "invariant L6: a committed schema never goes back"
-        );
+        let mut schema = Schema::clone(&before);
+        schema.merge(&delta);
+        debug_assert!(schema.includes(&before), "invariant L6: a committed schema never goes back");
+        if schema.version() == before.version() {
+            tracing::warn!("applying schema changes that a rollback had lost");
+        }
         if self.core.runtime.buggify("schema_applied_late") {
             self.core.runtime.sleep(Duration::from_secs(2)).await;
         }
@@ -131,8 +131,14 @@ impl SchemaDistributor {
     /// newer one.
     pub(crate) async fn exchange_schema(self: &Arc<Self>, address: SocketAddr) -> Option<HostId> {
         let chosen = self.core.committed();
-        let version = chosen.schema.version();
-        self.send_schema(address, &chosen, version).await
+        // A delta lacks the changes of another fork. A rolled-back node needs them before it resynchronises.
+        let may_have_forked = {
+            let state = self.core.state.lock();
+            let is_forked = |(host, at): (HostId, SocketAddr)| at == address && state.has_forked_schema(host);
+            state.ranges.is_everything_lost() || state.live_members().into_iter().any(is_forked)
+        };
+        let base = if may_have_forked { SchemaStamp::default() } else { chosen.schema.version() };
+        self.send_schema(address, &chosen, base).await
     }
 
     /// Exchanges committed schemas with `peer`. Returns whether it then has this node's schema or a newer
@@ -165,7 +171,7 @@ impl SchemaDistributor {
 
             let from = response.from;
             let theirs = response.version;
-            if theirs > version
+            if theirs >= version
                 && let Err(reason) = self.receive_schema(&response, address).await
             {
                 self.core.contacts.log_rejection(address, &reason);
@@ -208,7 +214,7 @@ impl SchemaDistributor {
         message: SchemaMessage,
         from: SocketAddr,
     ) -> Result<SchemaMessage, ExchangeError> {
-        let theirs = message.version;
+        let theirs = if message.base == SchemaStamp::default() { message.base } else { message.version };
         self.receive_schema(&message, from).await?;
         // Requests wait for this response, and the acceptor for the disk. To assume an open vote is always safe.
         let open_vote = self.core.is_disk_stalled()
@@ -217,21 +223,21 @@ impl SchemaDistributor {
         Ok(SchemaMessage { undecided_vote: open_vote, ..self.schema_message(&self.core.committed(), theirs) })
     }
 
-    /// Applies a peer's schema delta, unless it is not newer or is based on a version that this node lacks.
+    /// Applies a peer's schema delta, unless it has nothing new or is based on a version that this node lacks.
     async fn receive_schema(
         self: &Arc<Self>,
         message: &SchemaMessage,
         from: SocketAddr,
     ) -> Result<(), ExchangeError> {
-        let version = {
+        let schema = {
             let state = self.core.state.lock();
             if message.cluster.is_none() || message.cluster != state.gossip.cluster() {
                 return ExchangeError::conflict("received the schema of a different cluster");
             }
-            state.schema.version()
+            state.schema.clone()
         };
         // If the base is missing, the sender sees this node's version in the response and resends from it.
-        if version < message.base || version >= message.version {
+        if schema.version() < message.base || schema.includes(&message.delta) {
             return Ok(());
         }
         // Peers offer the change again and again, and each copy would wait in memory, with a request behind it.

@@ -228,3 +228,29 @@ fn keyspace_remembers_that_it_was_sloppy() {
     assert!(!strict_again.sloppy_quorum);
     assert!(strict_again.with_changes(&strict, &strict).may_have_counted_hints());
 }
+
+#[test]
+fn forks_of_one_version_differ_in_their_checksums_until_they_are_merged() {
+    let (mut lost, mut later) = (shop(), shop());
+    lost.set_role("bob", at(6), None);
+    later.set_table("shop", "orders", at(7), Some(table("orders", 40)));
+    assert!(!lost.includes(&later) && later.includes(&shop()));
+
+    lost.merge(&later.since(at(6)));
+    assert_eq!(lost.version(), later.version());
+    assert_ne!(lost.checksum(), later.checksum());
+    assert!(lost.includes(&later) && !later.includes(&lost));
+
+    later.merge(&lost);
+    assert_eq!((later.checksum(), later.role("bob")), (lost.checksum(), None));
+}
+
+#[test]
+fn new_keyspace_has_no_table_that_a_fork_left_in_the_dropped_one() {
+    let (mut lost, mut later) = (shop(), shop());
+    lost.set_keyspace("shop", at(6), None);
+    later.set_table("shop", "orders", at(7), Some(table("orders", 40)));
+    later.merge(&lost);
+    later.set_keyspace("shop", at(8), Some(keyspace("shop")));
+    assert_eq!(later.tables().count(), 0);
+}

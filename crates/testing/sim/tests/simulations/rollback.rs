@@ -1,5 +1,6 @@
 //! Tests that a rollback is detected, and that no data on the other replicas is lost.
 
+use crate::script::{self, Script};
 use dunlin_sim::cli::run_all;
 use dunlin_sim::fault::{PlannedFault, SimFault};
 use dunlin_sim::options::SimOptions;
@@ -52,6 +53,59 @@ fn rollback(machines: u32, stopped: bool, everyone: bool) -> SimFault {
 fn rollback_is_detected_even_if_the_whole_cluster_was_down() {
     let faults = [(2, rollback(0b100, true, false)), (5, rollback(0b110, false, true))];
     assert_eq!(detected_rollbacks(&faults), [1, 2]);
+}
+
+/// Forks the schema: the last machine alone keeps the table `early`, and is down while the first `majority` machines are
+/// rolled back, and `late` is created. The machines in between miss `early`.
+async fn fork_schema(script: &Script, majority: u32) {
+    let (cluster, last) = (&script.cluster, script.cluster.options.nodes - 1);
+    let copies = Vec::from_iter((0..majority).map(|machine| cluster.disk(machine).fs().fork()));
+    // The peers hear of a later position in each commit log than the copy has.
+    script.restart_all().await;
+    script.sleep(3).await;
+    for machine in majority..last {
+        cluster.crash(machine, true);
+    }
+    script.execute(0, "CREATE TABLE ks.early (k text PRIMARY KEY, v text)").await;
+    script.execute(0, "INSERT INTO ks.early (k, v) VALUES ('a', 'kept') USING CONSISTENCY QUORUM").await;
+    script.sleep(1).await;
+
+    cluster.crash(last, true);
+    for (machine, copy) in (0..).zip(&copies) {
+        cluster.crash(machine, true);
+        cluster.disk(machine).fs().restore(copy);
+    }
+    for machine in 0..last {
+        script.start(machine).await;
+    }
+    script.sleep(20).await;
+    script.execute(0, "CREATE TABLE ks.late (k text PRIMARY KEY, v text)").await;
+    script.sleep(1).await;
+    script.start(last).await;
+    script.wait_until_healthy().await;
+
+    for machine in script.machines() {
+        let schema = &script.node(machine).view().schema;
+        assert!(schema.table("ks", "early").is_some() && schema.table("ks", "late").is_some(), "{machine}");
+    }
+}
+
+/// Seed 1799537121000118: all nodes had one schema version, but only one had the changes from before the rollback.
+#[test]
+fn rolled_back_majority_regains_its_tables_although_it_has_changed_the_schema() {
+    let options = SimOptions { repair_interval_s: 3600, ..script::options(3) };
+    script::run(options, "'dc1': 3", |script| async move {
+        fork_schema(&script, 2).await;
+        for machine in script.machines() {
+            let rows = script.execute(machine, "SELECT v FROM ks.early USING CONSISTENCY ONE").await;
+            assert!(rows.contains("kept"), "{machine}: {rows}");
+        }
+    });
+}
+
+#[test]
+fn forked_schemas_merge_after_the_rolled_back_nodes_have_caught_up() {
+    script::run(script::options(5), "'dc1': 3", |script| async move { fork_schema(&script, 3).await });
 }
 
 /// A false rollback detection would fail the run, because no fault explains its log message.

@@ -45,6 +45,7 @@ pub(crate) struct MembershipState {
     /// Modified copy of `chain` that has not been saved yet.
     pub(crate) draft: Option<LayoutChain>,
     pub(crate) schema: Arc<Schema>,
+    pub(crate) schema_checksum: [u8; 32],
     /// Paxos ballot under which `schema` is known to be committed.
     pub(crate) schema_ballot: Ballot,
     /// This node's configured name, location, weight and addresses, which it requests to have recorded in the
@@ -89,6 +90,7 @@ impl MembershipState {
     /// Installs a committed schema.
     pub(crate) fn set_schema(&mut self, schema: Arc<Schema>, ballot: Ballot) {
         self.schema_ballot = self.schema_ballot.max(ballot);
+        self.schema_checksum = schema.checksum();
         self.schema = schema;
     }
 
@@ -287,6 +289,14 @@ impl MembershipState {
     /// Returns whether `host` gossips the same as this node under the key `name`.
     pub(crate) fn agrees_on(&self, host: HostId, name: &str) -> bool {
         self.gossip.value(host, name) == self.gossip.value(self.me(), name)
+    }
+
+    /// Returns whether `host` gossips this node's schema version, but has other definitions: a rollback has forked the
+    /// history of the schema.
+    pub(crate) fn has_forked_schema(&self, host: HostId) -> bool {
+        self.agrees_on(host, key::SCHEMA_DIGEST)
+            && self.gossip.value(host, key::SCHEMA_CHECKSUM).is_some()
+            && !self.agrees_on(host, key::SCHEMA_CHECKSUM)
     }
 
     /// Returns the live peers whose chains differ from this node's, according to their gossiped digests.

@@ -68,7 +68,9 @@ impl MembershipState {
         if !self.chain.as_ref().is_some_and(LayoutChain::in_transition) && self.gossip.set(key::COPYING, "") {
             effects.gossip_now = true;
         }
-        if self.gossip.set(key::SCHEMA_DIGEST, schema_digest(self.schema.version())) {
+        // A new version also has a new checksum.
+        if self.gossip.set(key::SCHEMA_CHECKSUM, Bytes::copy_from_slice(&self.schema_checksum)) {
+            self.gossip.set(key::SCHEMA_DIGEST, schema_digest(self.schema.version()));
             effects.gossip_now = true;
             changed = true;
         }
