@@ -5,7 +5,8 @@ use dunlin_sim::options::{Protocols, SimOptions};
 use dunlin_sim::run::{SimPlan, run};
 use dunlin_sim::table_options::SimRingChange::{Factor, Join, Leave, Remove, Replace};
 use dunlin_sim::table_options::{SimAbsence, TablePreset};
-use dunlin_types::time::SECOND;
+use dunlin_testkit::network::NetworkConditions;
+use dunlin_types::time::{MILLISECOND, SECOND};
 
 /// Number of worker threads; CI machines have two cores.
 const WORKERS: usize = 2;
@@ -39,13 +40,23 @@ fn workload_leaves_no_row_without_a_value() {
     assert_clean(vec![1_799_518_213_011_077]);
 }
 
-/// Regression: after healing, a fallback replica answered for a slow owner, and its reply was compared with a scan.
+/// Seed 1799537121000104: after healing, a fallback replica answered for a slow owner, and its reply was compared with a scan.
 #[test]
 #[ignore = "slow: run by `cargo xtask check`"]
 fn filtered_queries_are_compared_only_if_the_owners_have_answered() {
-    let mut plan = SimPlan::from_seed(1_799_537_121_000_104);
-    plan.options = plan.options.with_indexes();
-    assert_eq!(run(&plan).violations, []);
+    for seed in 0..3 {
+        let options = SimOptions {
+            seed,
+            duration: 4 * SECOND,
+            conditions: None,
+            // A round trip takes more than a third of the shortest timeout.
+            network_conditions: NetworkConditions::constant(40 * MILLISECOND),
+            ..SimPlan::from_seed(1_799_537_121_000_104).options.with_indexes()
+        };
+        let report = run(&SimPlan { options, faults: Vec::new() });
+        assert_eq!(report.violations, [], "seed {seed}");
+        assert!(report.coverage.contains_key("indexed table: query compared with a scan"), "seed {seed}");
+    }
 }
 
 #[test]
