@@ -183,6 +183,7 @@ fn alter_columns(
     change: &ColumnChange,
     skips: bool,
 ) -> PlanResult<SchemaOutcome> {
+    user_types::check_stored_fields(context.schema, table)?;
     let columns = change.apply(table, skips).map_err(|error| column_error(table, change, &error))?;
     let time = if let ColumnChange::Drop(_, Some(time)) = change { *time } else { context.stamp.0 };
     let altered = user_types::refresh_table(context.schema, table.with_columns(columns, time))?;

@@ -2,7 +2,8 @@
 //!
 //! Tables and types contain copies of the user types that they use. In every committed schema these copies
 //! equal the definitions: a change to a type rewrites its users under the same stamp, and a statement that was
-//! planned against an earlier schema gets the latest definitions when it is applied.
+//! planned against an earlier schema gets the latest definitions when it is applied. Only the merge of two forks can
+//! leave a table with another copy, which it then keeps until the next change.
 
 #[cfg(test)]
 mod tests;
@@ -99,6 +100,23 @@ pub(super) fn refresh_table(schema: &Schema, table: TableDef) -> PlanResult<Tabl
     Ok(table)
 }
 
+/// Fails if the stored values of `table` would change their meaning with the user types of `schema` (invariant L7).
+pub(super) fn check_stored_fields(schema: &Schema, table: &TableDef) -> PlanResult<()> {
+    let types =
+        |def: &UserType| Vec::from_iter(def.fields.iter().map(|field| TypeName::of(&field.ty, false)));
+    let differs = |copy: &&Arc<UserType>| {
+        schema.user_type(&copy.keyspace, &copy.name).is_some_and(|def| !types(def).starts_with(&types(copy)))
+    };
+    match table.columns().iter().flat_map(|column| column.ty.user_types()).find(differs) {
+        Some(copy) => Err(invalid(format!(
+            "the rows have other fields than type {}, because its definition was lost in a rollback: copy them \
+             to a new table, and drop this one",
+            copy.name
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Like [`refresh_table`], for the fields of a type.
 fn refresh_type(schema: &Schema, def: &UserType) -> PlanResult<Arc<UserType>> {
     let checked = |def: UserType| {
@@ -141,7 +159,8 @@ fn define(schema: &Schema, def: &UserType, stamp: SchemaStamp) -> PlanResult<Sch
         next.set_user_type(&user.keyspace, &user.name, stamp, Some(refreshed));
     }
     for user in tables_using(schema, &def, |_| true) {
-        let refreshed = refresh_table(&next, user.clone())
+        let refreshed = check_stored_fields(&next, user)
+            .and_then(|()| refresh_table(&next, user.clone()))
             .map_err(|error| error.prefixed(format!("in table {}, ", user.name)))?;
         next.set_table(&user.keyspace, &user.name, stamp, Some(refreshed));
     }
