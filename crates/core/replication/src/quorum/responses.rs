@@ -32,7 +32,7 @@ impl<'a> Responses<'a> {
     /// Creates the state of a request that has not been sent.
     #[inline]
     pub fn new(target: &'a RequestTarget) -> Responses<'a> {
-        let outcomes = smallvec::from_elem(None, target.replicas.hosts.len());
+        let outcomes = SmallVec::from_elem(None, target.replicas.hosts.len());
         Responses {
             target,
             tally: target.tally(),

@@ -71,7 +71,7 @@ impl CodeWriter {
     /// Appends the code of a rotated vector to the last block, and returns the number of bytes added.
     #[expect(clippy::cast_possible_truncation, reason = "rounds to the nearest float")]
     fn encode(&mut self, similarity: Similarity, vector: &[f32], row: u32) -> usize {
-        let mut bits = smallvec::from_elem::<u8, 128>(0, vector.len() / 8);
+        let mut bits = SmallVec::<u8, 128>::from_elem(0, vector.len() / 8);
 
         // The products of the residual with itself, with its signs and with the centre.
         let [mut squares, mut absolute, mut along_centre] = [0.0_f64; 3];
