@@ -253,14 +253,14 @@ impl ReplicationCore {
         !wait.is_zero() && wait >= self.hedge_delay(view, view.me, HedgedOperation::Write)
     }
 
-    /// Waits for the memory that a coordinated read lacked. The read must have dropped its records.
+    /// Waits for `copies` times the memory that a coordinated read lacked. The read must have dropped its records.
     pub async fn wait_for_read_memory(
         &self,
         kept: &mut KeptRecords,
+        copies: usize,
         deadline: MonoTime,
     ) -> Result<(), Box<ClusterError>> {
-        // The second copy is for a speculative read, or a replica that differs.
-        if self.node.read_memory.wait(kept, 2, &*self.runtime, self.remaining(deadline)).await {
+        if self.node.read_memory.wait(kept, copies, &*self.runtime, self.remaining(deadline)).await {
             return Ok(());
         }
         let message = "node overloaded: reads of large records use all of their memory; retry later";

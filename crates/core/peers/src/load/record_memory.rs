@@ -12,6 +12,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Size up to which the records of a read need no reservation, and the unit of reservations.
 pub const UNIT_BYTES: usize = 64 << 10;
+/// Copies of its records for which a get or scan waits. The second is for a speculative read, or a replica that differs.
+pub const READ_COPIES: usize = 2;
 
 /// Memory that the reads of all workers share. Those that wait get it in order. Cheap to clone.
 #[derive(Clone)]

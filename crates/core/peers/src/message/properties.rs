@@ -87,7 +87,7 @@ impl ReplicaRequest {
             Self::ScanStep(step) => ("scan", Read, One(step.table), None),
             Self::IndexStep(step) => ("index lookup", Read, One(step.table), None),
             Self::Watch(call) => {
-                ("watch", Plain, call.action.range().map_or(NoTable, |(table, _)| One(table)), None)
+                ("watch", Read, call.action.range().map_or(NoTable, |(table, _)| One(table)), None)
             }
 
             Self::Hints(request) => {

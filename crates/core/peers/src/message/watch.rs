@@ -76,3 +76,19 @@ pub enum WatchReply {
     /// The notification has arrived.
     Notify,
 }
+
+impl WatchReply {
+    /// Returns the size of the keys and records in the reply.
+    pub fn record_bytes(&self) -> usize {
+        match self {
+            WatchReply::Changes { page, .. } => {
+                page.entries.iter().map(|entry| entry.key.as_bytes().len() + entry.record.length()).sum()
+            }
+            WatchReply::Lookup(found) => {
+                found.records.iter().flatten().map(|(record, _)| record.length()).sum()
+            }
+            WatchReply::Rows(rows) => rows.as_ref().map_or(0, RecordBytes::length),
+            WatchReply::Notify => 0,
+        }
+    }
+}

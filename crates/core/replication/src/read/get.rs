@@ -15,7 +15,7 @@ use bytes::Bytes;
 use dunlin_peers::core::{ReplicationCore, count};
 use dunlin_peers::levels::is_strong;
 use dunlin_peers::load::hot_keys::KeyAccess;
-use dunlin_peers::load::record_memory::KeptRecords;
+use dunlin_peers::load::record_memory::{KeptRecords, READ_COPIES};
 use dunlin_peers::mask::Mask;
 use dunlin_peers::message::{ReplicaReadKind, ReplicaResponse, RequestRef};
 use dunlin_peers::store::StoreError;
@@ -271,7 +271,7 @@ impl<'a> ReadExecutor<'a> {
         let deadline = self.fanout.deadline;
         self.fanout = Fanout::new(&coordinator.core, self.target, deadline);
         self.tracker = ReadTracker::new(self.target.view.read_hasher());
-        self.core.wait_for_read_memory(&mut self.kept, deadline).await?;
+        self.core.wait_for_read_memory(&mut self.kept, READ_COPIES, deadline).await?;
         self.started = self.core.runtime.mono();
         Ok(())
     }

@@ -10,7 +10,7 @@ use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
 use bytes::Bytes;
 use dunlin_peers::core::ReplicationCore;
-use dunlin_peers::load::record_memory::KeptRecords;
+use dunlin_peers::load::record_memory::{KeptRecords, READ_COPIES};
 use dunlin_peers::message::scan::{
     IndexStepReply, IndexStepRequest, ScanBatch, ScanStepReply, ScanStepRequest,
 };
@@ -113,7 +113,7 @@ pub(super) async fn gather<C: Call>(
             Err(_) if core.node.read_memory.is_lacking(&kept) => {}
             result => break result?,
         }
-        core.wait_for_read_memory(&mut kept, deadline).await?;
+        core.wait_for_read_memory(&mut kept, READ_COPIES, deadline).await?;
     };
 
     let has_replied =

@@ -6,6 +6,7 @@
 use super::WatchCoordinator;
 use bytes::Bytes;
 use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::load::record_memory::KeptRecords;
 use dunlin_peers::message::watch::{WatchAction, WatchMessage, WatchReply};
 use dunlin_peers::message::{ReplicaRequest, ReplicaResponse};
 use dunlin_peers::view::hedge::{HedgedOperation, Responsiveness};
@@ -26,6 +27,7 @@ use dunlin_types::{
     ClusterError, Consistency, ErrorCode, HostId, Key, KeyAddress, Micros, MonoTime, RecordBytes,
     ReplicaOutcome, Token, TokenRange,
 };
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +38,14 @@ const STRAGGLER_WAIT_MIN: Duration = Duration::from_millis(3);
 /// That is rare, and without the response its records may have to be read again.
 const WANTED_HEDGE_DELAYS: u32 = 5;
 
+/// The memory for the records that the owners have returned in a round (invariant E7).
+#[derive(Default)]
+pub(super) struct RoundMemory {
+    pub kept: KeptRecords,
+    /// Bytes that the round would have needed, if it has failed for lack of memory.
+    pub needed: Option<usize>,
+}
+
 /// State that all steps of one round share.
 pub(super) struct WatchRound<'a> {
     pub watch: &'a WatchCoordinator,
@@ -45,6 +55,7 @@ pub(super) struct WatchRound<'a> {
     pub started: MonoTime,
     /// Time after which the records that the round has read must not be written anywhere.
     pub deadline: MonoTime,
+    pub memory: Mutex<RoundMemory>,
 }
 
 impl WatchRound<'_> {
@@ -225,6 +236,8 @@ pub(super) struct OwnerCalls<'a, T> {
     extract: fn(WatchReply) -> Option<T>,
     fanout: RangeFanout<'a, OwnerCall<'a>>,
     pub replies: BTreeMap<HostId, T>,
+    /// Size of the records in the largest reply.
+    largest_bytes: usize,
 }
 
 impl<'a, T: Send> OwnerCalls<'a, T> {
@@ -234,7 +247,7 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
         extract: fn(WatchReply) -> Option<T>,
     ) -> Self {
         let fanout = RangeFanout::new(&round.watch.core, &round.view, &owners.targets, round.deadline);
-        OwnerCalls { round, extract, fanout, replies: BTreeMap::new() }
+        OwnerCalls { round, extract, fanout, replies: BTreeMap::new(), largest_bytes: 0 }
     }
 
     /// Calls a replica, unless it is down.
@@ -252,6 +265,9 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
     /// Waits for the next call to end, and returns its replica; `None` if there is no call. Cancel-safe.
     pub async fn receive(&mut self) -> Option<HostId> {
         let RangeResponse { host, targets, reply } = self.fanout.next_response().await?;
+        let bytes = reply.as_ref().map_or(0, WatchReply::record_bytes);
+        self.round.memory.lock().kept.bytes += bytes;
+        self.largest_bytes = self.largest_bytes.max(bytes);
         match reply.map(self.extract) {
             Some(Some(reply)) => self.replies.extend([(host, reply)]),
             Some(None) => self.fanout.record(host, &targets, ReplicaOutcome::Failed),
@@ -260,13 +276,23 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
         Some(host)
     }
 
+    /// Reserves memory for the round's records so far. If that fails, the round must end, and wait for what it needs.
+    pub fn keep_records(&self) -> Result<(), Box<Failure>> {
+        let RoundMemory { kept, needed } = &mut *self.round.memory.lock();
+        if self.round.watch.core.node.read_memory.try_reserve(kept) {
+            return Ok(());
+        }
+        *needed = Some(kept.bytes + self.largest_bytes * self.fanout.awaited().count()).max(*needed);
+        Err(self.round.timed_out())
+    }
+
     /// Returns whether a call to any of these replicas has not ended.
     pub fn awaits_any(&self, hosts: &[HostId]) -> bool {
         self.fanout.awaited().any(|host| hosts.contains(&host))
     }
 
     /// Waits for a quorum, and briefly for the other replicas; longer for those that are `wanted`. Silent
-    /// replicas are awaited only for the quorum.
+    /// replicas are awaited only for the quorum. Fails if there is no memory to [keep](Self::keep_records) a reply.
     pub async fn gather(&mut self, wanted: &[HostId]) -> Result<(), Box<Failure>> {
         let core = &self.round.watch.core;
         let started = core.runtime.mono();
@@ -276,6 +302,7 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
                 return Err(self.fanout.failure(unmet));
             }
             self.receive().await;
+            self.keep_records()?;
         }
 
         let view = &self.round.view;
@@ -299,6 +326,7 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
             {
                 break;
             }
+            self.keep_records()?;
         }
         Ok(())
     }

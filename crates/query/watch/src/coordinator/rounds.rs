@@ -3,12 +3,13 @@
 use super::WatchCoordinator;
 use super::compare::ReplicaPages;
 use super::group::{PollFailure, PollGroup};
-use super::owners::{OwnerCalls, ScopeOwners, WatchRound};
+use super::owners::{OwnerCalls, RoundMemory, ScopeOwners, WatchRound};
 use super::page::{RoundResult, WatchPageBuilder};
 use crate::progress::WatchProgress;
 use crate::request::{PAGE_BYTES, WatchEvent, WatchRequest, WatchResetReason};
 use crate::subscriptions::RegisteredPoll;
 use dunlin_peers::core::count;
+use dunlin_peers::load::record_memory::KeptRecords;
 use dunlin_peers::message::watch::{WatchAction, WatchReply};
 use dunlin_peers::trace;
 use dunlin_peers::view::View;
@@ -22,6 +23,7 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::mem::take;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,21 +96,33 @@ struct WatchPoll<'a, 'w> {
 }
 
 impl<'a> WatchPoll<'a, '_> {
-    /// Runs the round, again if the layouts have changed.
+    /// Runs the round, again if the layouts have changed or its records had to wait for memory.
     async fn run(&mut self) -> Result<(), PollFailure> {
         let (watch, request) = (self.watch, self.request);
         let core = &*watch.core;
         let deadline = core.runtime.mono().after(request.timeout);
         let mut view = core.views.load();
         let mut retry = LayoutRetry::new(core, deadline);
+        let mut reserved = KeptRecords::default();
         loop {
             let table = watch.coordinator.table_view(&view, &request.table)?;
             let started = core.runtime.mono();
-            let round = WatchRound { watch, view, table, level: request.consistency, started, deadline };
-            match self.run_round(&round).await {
-                Err(PollFailure::Read(failure)) => view = retry.after(&round.view, failure).await?,
+            let memory = Mutex::new(RoundMemory { kept: take(&mut reserved), needed: None });
+            let round =
+                WatchRound { watch, view, table, level: request.consistency, started, deadline, memory };
+            let failure = match self.run_round(&round).await {
+                Err(PollFailure::Read(failure)) => failure,
                 outcome => return outcome,
-            }
+            };
+            let needed = round.memory.into_inner().needed;
+            view = match needed {
+                Some(bytes) => {
+                    reserved.bytes = bytes;
+                    core.wait_for_read_memory(&mut reserved, 1, deadline).await?;
+                    core.views.load()
+                }
+                None => retry.after(&round.view, failure).await?,
+            };
         }
     }
 
@@ -150,13 +164,14 @@ impl<'a> WatchPoll<'a, '_> {
             self.progress.long_wait_failed_at = started;
         }
 
-        // An idle poll gives up its permit while it waits, so that it does not delay polls that have changes.
+        // An idle poll gives up its permit and memory while it waits, so that it does not delay polls that have changes.
         while calls.replies.values().all(|reply| is_idle(&reply.page)) {
             self.settle(round, boxed(self.build(round, &owners, calls.replies.clone(), started)).await?)?;
-            drop(permit);
+            drop((permit, take(&mut *round.memory.lock())));
             if !self.wait(round, &mut calls).await {
                 return Ok(());
             }
+            calls.keep_records()?;
             permit = self.admit(round).await?;
         }
         self.settle(round, boxed(self.build(round, &owners, calls.replies, started)).await?)
@@ -175,7 +190,7 @@ impl<'a> WatchPoll<'a, '_> {
         Ok(())
     }
 
-    /// Waits until this worker may hold the records of another round.
+    /// Waits until this worker may read for another round.
     async fn admit(&self, round: &WatchRound<'_>) -> Result<SemaphorePermit<'a>, Box<Failure>> {
         let WatchCoordinator { core, rounds, .. } = self.watch;
         let permit = runtime::timeout(&*core.runtime, core.remaining(round.deadline), rounds.acquire());
@@ -287,7 +302,14 @@ impl<'a> WatchPoll<'a, '_> {
             view.supersedes(old) || view.alive != old.alive || view.not_serving != old.not_serving
         };
         let straggler = async {
-            calls.receive().await.is_some() && core.remaining(round.deadline) > self.request.timeout / 2
+            while calls.receive().await.is_some() {
+                if core.remaining(round.deadline) > self.request.timeout / 2 {
+                    return true;
+                }
+                // Invariant E7: a page that is too late does not stay in memory for the rest of the wait.
+                calls.replies.clear();
+            }
+            false
         };
 
         let arrived = Arc::clone(&self.group.lock().arrived);

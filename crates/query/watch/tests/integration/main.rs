@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test code may unwrap")]
 
 mod delivery;
+mod memory;
 mod resets;
 mod sharing;
 mod watcher;
