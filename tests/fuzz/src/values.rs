@@ -18,11 +18,8 @@ use std::sync::{Arc, LazyLock};
 /// The types, each with a value in JSON.
 static SAMPLES: LazyLock<[(Type, &str); 7]> = LazyLock::new(|| {
     let vector = |element| Type::vector(element, 2);
-    let fields = [("a", Type::Varint), ("B", Type::set(Type::Blob))].map(|(name, ty)| FieldDef {
-        name: name.into(),
-        ty,
-        is_multi_cell: false,
-    });
+    let fields =
+        [("a", Type::Varint), ("B", Type::set(Type::Blob))].map(|(name, ty)| FieldDef::new(name, ty, false));
     let user =
         Type::User(Arc::new(UserType { keyspace: "ks".into(), name: "u".into(), fields: fields.into() }));
     let tuple = Type::Tuple(vec![Type::Duration, Type::Uuid, Type::Inet].into());

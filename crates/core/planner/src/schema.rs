@@ -5,6 +5,8 @@
 mod context;
 mod default_tables;
 pub mod describe;
+#[cfg(test)]
+mod fork_tests;
 mod indexes;
 mod roles;
 pub mod system_tables;

@@ -8,6 +8,7 @@
 
 mod column;
 mod column_type;
+mod forks;
 mod index;
 mod permission;
 pub mod role;
@@ -361,7 +362,8 @@ impl Schema {
         }
     }
 
-    /// Merges another schema or delta into this one. Commutative, associative and idempotent.
+    /// Merges another schema or delta into this one. Commutative and idempotent. For each name the later definition
+    /// wins, but a table keeps the columns of both forks, renamed to `forked_N` where they disagree.
     pub fn merge(&mut self, other: &Schema) {
         self.latest = self.latest.max(other.latest);
         join(&mut self.keyspaces, &other.keyspaces);
@@ -371,24 +373,39 @@ impl Schema {
             join(self.types.entry(keyspace.clone()).or_default(), types);
         }
         for (keyspace, tables) in &other.tables {
-            join(self.tables.entry(keyspace.clone()).or_default(), tables);
+            let own = self.tables.entry(keyspace.clone()).or_default();
+            for (name, table) in tables {
+                let merged = forks::merge_table(own.get(name).unwrap_or(table), table);
+                own.insert(name.clone(), merged);
+            }
         }
     }
 
     /// Returns whether merging `other` would change no definition. The time follows the size of `other`.
     pub fn includes(&self, other: &Schema) -> bool {
+        let includes_columns = |(keyspace, tables): (&String, &RegisterMap<Arc<TableDef>>)| {
+            tables.iter().all(|(name, table)| {
+                let own = &self.tables[keyspace][name];
+                forks::merge_table(own, table) == *own
+            })
+        };
         includes(&self.keyspaces, &other.keyspaces)
             && includes(&self.roles, &other.roles)
             && includes(&self.settings, &other.settings)
             && includes_by_keyspace(&self.types, &other.types)
             && includes_by_keyspace(&self.tables, &other.tables)
+            && other.tables.iter().all(includes_columns)
     }
 
-    /// Returns a hash of the stamps of all definitions. Nodes compare it, so every release must compute it alike.
+    /// Returns a hash of the stamps of all definitions, and of the columns, which a merge can change under one stamp.
+    /// Nodes compare it, so every release must compute it alike.
     pub fn checksum(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new();
         for (time, host) in self.stamps() {
             hasher.update(&time.0.to_be_bytes()).update(&host.0);
+        }
+        for table in self.tables() {
+            hasher.update(&forks::hash_columns(table));
         }
         hasher.finalize().into()
     }

@@ -250,7 +250,7 @@ mod tests {
             out.escape_ascii().to_string().replace(CLASS_PACKAGE, "")
         };
         let vector = |element| encoded(&ColumnType::vector(element, 2));
-        let fields = vec![FieldDef { name: "a".into(), ty: ColumnType::Int, is_multi_cell: false }];
+        let fields = vec![FieldDef::new("a", ColumnType::Int, false)];
         let user = ColumnType::User(Arc::new(UserType { keyspace: "app".into(), name: "z".into(), fields }));
         assert_eq!(encoded(&user), r"\x000\x00\x03app\x00\x01z\x00\x01\x00\x01a\x00\t");
         assert_eq!(vector(ColumnType::Float), r"\x00\x00\x00Y.VectorType(.FloatType , 2)");

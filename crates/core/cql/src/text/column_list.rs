@@ -67,7 +67,7 @@ impl ColumnListParser<'_> {
             let name = self.name()?;
             self.symbol("{")?;
             let fields = self.separated(&TokenKind::Symbol("}"), |parser| {
-                Some(FieldDef { name: parser.name()?, ty: inner(parser)?, is_multi_cell: false })
+                Some(FieldDef::new(parser.name()?, inner(parser)?, false))
             })?;
             return Some(ColumnType::User(Arc::new(UserType { keyspace, name, fields })));
         }

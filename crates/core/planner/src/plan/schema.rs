@@ -219,7 +219,7 @@ impl Planner<'_> {
         if let TypeName::User(_) = type_name {
             return Err(invalid(format!("field {} must be frozen: use frozen<{type_name}>", Quoted(name))));
         }
-        Ok(FieldDef { name: name.clone(), ty, is_multi_cell: type_name.is_multi_cell() })
+        Ok(FieldDef::new(name, ty, type_name.is_multi_cell()))
     }
 }
 

@@ -102,10 +102,12 @@ pub(super) fn refresh_table(schema: &Schema, table: TableDef) -> PlanResult<Tabl
 
 /// Fails if the stored values of `table` would change their meaning with the user types of `schema` (invariant L7).
 pub(super) fn check_stored_fields(schema: &Schema, table: &TableDef) -> PlanResult<()> {
-    let types =
-        |def: &UserType| Vec::from_iter(def.fields.iter().map(|field| TypeName::of(&field.ty, false)));
+    let extends = |def: &UserType, copy: &UserType| {
+        def.fields.len() >= copy.fields.len()
+            && def.fields.iter().zip(&copy.fields).all(|(field, stored)| field.is_same_field(stored))
+    };
     let differs = |copy: &&Arc<UserType>| {
-        schema.user_type(&copy.keyspace, &copy.name).is_some_and(|def| !types(def).starts_with(&types(copy)))
+        schema.user_type(&copy.keyspace, &copy.name).is_some_and(|def| !extends(def, copy))
     };
     match table.columns().iter().flat_map(|column| column.ty.user_types()).find(differs) {
         Some(copy) => Err(invalid(format!(

@@ -349,6 +349,10 @@ impl Columns {
         (1..=self.last_id).filter(|id| self.is_dropped(*id)).collect()
     }
 
+    pub(super) fn from_parts(live: Vec<ColumnDef>, last_id: ColumnId) -> Result<Columns, ColumnError> {
+        ColumnList { live, last_id }.try_into()
+    }
+
     fn list(&self) -> ColumnList {
         ColumnList { live: self.live.clone(), last_id: self.last_id }
     }

@@ -96,15 +96,41 @@ pub struct UserType {
 }
 
 /// Field of a user-defined type.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Eq, Debug, Serialize, Deserialize)]
 pub struct FieldDef {
     /// Field name.
     pub name: String,
+    /// Name with which the field was created, unless release 0.1.0 has stored it. It tells a renamed field from that of
+    /// another fork of the schema, and plays no part in equality.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub original_name: Option<String>,
     /// Field type.
     pub ty: ColumnType,
     /// Whether the field is a collection that was declared without `frozen`. A type with such a field can only
     /// be used frozen.
     pub is_multi_cell: bool,
+}
+
+impl FieldDef {
+    /// Defines a new field.
+    pub fn new(name: impl Into<String>, ty: ColumnType, is_multi_cell: bool) -> FieldDef {
+        let name = name.into();
+        FieldDef { original_name: Some(name.clone()), name, ty, is_multi_cell }
+    }
+
+    /// Returns whether values mean the same in this field and in `other`, which has its position in another definition
+    /// of the type. The fields of nested user types are not compared.
+    pub fn is_same_field(&self, other: &FieldDef) -> bool {
+        let originals = self.original_name.as_ref().zip(other.original_name.as_ref());
+        (self.name == other.name || originals.is_none_or(|(own, others)| own == others))
+            && self.ty.to_string() == other.ty.to_string()
+    }
+}
+
+impl PartialEq for FieldDef {
+    fn eq(&self, other: &FieldDef) -> bool {
+        (&self.name, &self.ty, self.is_multi_cell) == (&other.name, &other.ty, other.is_multi_cell)
+    }
 }
 
 /// Reason why a type cannot be used.

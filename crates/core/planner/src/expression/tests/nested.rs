@@ -17,11 +17,8 @@ use dunlin_types::{BoundValue, ErrorCode, Key, Micros, Token};
 use std::sync::Arc;
 
 fn point() -> Type {
-    let fields = [("x", Type::Int), ("Y", Type::set(Type::Int))].map(|(name, ty)| FieldDef {
-        name: name.into(),
-        ty,
-        is_multi_cell: false,
-    });
+    let fields =
+        [("x", Type::Int), ("Y", Type::set(Type::Int))].map(|(name, ty)| FieldDef::new(name, ty, false));
     Type::User(Arc::new(UserType { keyspace: "ks".into(), name: "point".into(), fields: fields.into() }))
 }
 

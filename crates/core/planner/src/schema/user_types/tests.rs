@@ -56,43 +56,6 @@ fn concurrent_changes_have_the_effect_of_running_in_commit_order() {
     }
 }
 
-/// Returns the merge of two forks, each of which has run a script on a schema with the type `tag (t int)`.
-fn merged_forks(earlier: &str, later: &str) -> Schema {
-    let start = schema_of("CREATE TYPE tag (t int)");
-    let mut merged = run(&start, earlier).unwrap();
-    let mut rolled_back = start;
-    // Moves the stamps of this fork beyond those of the other.
-    rolled_back.set_requires_logins(merged.version(), false);
-    merged.merge(&run(&rolled_back, later).unwrap());
-    merged
-}
-
-const TAGGED: &str = "CREATE TABLE s (k int PRIMARY KEY, v list<frozen<tag>>)";
-
-#[test]
-fn table_of_one_fork_takes_the_type_of_the_other_if_that_extends_its_own() {
-    let extended = merged_forks("ALTER TYPE tag ADD n int", TAGGED);
-    check_replay(&run(&extended, "ALTER TABLE s ADD w int").unwrap());
-    let dropped = merged_forks("DROP TYPE tag", TAGGED);
-    check_replay(&run(&dropped, "CREATE TYPE tag (t int)").unwrap());
-}
-
-#[test]
-fn table_of_one_fork_never_reads_its_values_as_other_fields() {
-    let conflicting =
-        merged_forks(&format!("ALTER TYPE tag ADD n int; {TAGGED}"), "ALTER TYPE tag ADD s text");
-    let dropped = merged_forks("DROP TYPE tag", TAGGED);
-    for (schema, text) in [
-        (&conflicting, "ALTER TABLE s ADD w int"),
-        (&conflicting, "ALTER TYPE tag ADD z int"),
-        (&dropped, "CREATE TYPE tag (t text)"),
-    ] {
-        let error = run(schema, text).expect_err(text);
-        assert!(error.contains("other fields than type tag"), "{text}: {error}");
-    }
-    check_replay(&run(&conflicting, "DROP TABLE s; ALTER TYPE tag ADD z int").unwrap());
-}
-
 #[test]
 fn invalid_changes_name_the_problem() {
     let schema = schema_of(ITEM_AND_BOX);

@@ -6,11 +6,7 @@ use dunlin_types::schema::{FieldDef, UserType};
 use std::sync::Arc;
 
 pub(super) fn user_type(types: &[ColumnType]) -> ColumnType {
-    let fields = types.iter().enumerate().map(|(at, ty)| FieldDef {
-        name: format!("f{at}"),
-        ty: ty.clone(),
-        is_multi_cell: false,
-    });
+    let fields = types.iter().enumerate().map(|(at, ty)| FieldDef::new(format!("f{at}"), ty.clone(), false));
     ColumnType::User(Arc::new(UserType { keyspace: "ks".into(), name: "u".into(), fields: fields.collect() }))
 }
 
