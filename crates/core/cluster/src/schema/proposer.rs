@@ -30,7 +30,8 @@ const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max: Dura
 struct PreparedBallot {
     epoch: u64,
     ballot: Ballot,
-    schema: Arc<Schema>,
+    /// Version of the change. A merge of forks can add definitions to its schema.
+    version: SchemaStamp,
 }
 
 /// Runs Paxos on changes of the schema and the ring.
@@ -151,8 +152,8 @@ impl SchemaProposer {
         current: &CommittedSchema,
     ) -> Option<(Ballot, Arc<Schema>)> {
         let now = (electorate.chain.epoch(), current.schema.version());
-        match stored.filter(|promise| (promise.epoch, promise.schema.version()) == now) {
-            Some(promise) => Some((promise.ballot, promise.schema)),
+        match stored.filter(|promise| (promise.epoch, promise.version) == now) {
+            Some(promise) => Some((promise.ballot, Arc::clone(&current.schema))),
             None => self.rounds.prepare(electorate, current).await,
         }
     }
@@ -281,8 +282,9 @@ impl SchemaProposer {
                              available again");
                     }
 
-                    let chosen = CommittedSchema { ballot, schema: next.clone() };
-                    *prepared = Some(PreparedBallot { epoch, ballot: ballot.next(me), schema: next });
+                    *prepared =
+                        Some(PreparedBallot { epoch, ballot: ballot.next(me), version: next.version() });
+                    let chosen = CommittedSchema { ballot, schema: next };
                     if response.is_err() {
                         drop(self.distributor.apply_schema(ballot, chosen.schema.since(version)).await);
                     }

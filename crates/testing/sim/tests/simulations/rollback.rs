@@ -56,8 +56,8 @@ fn rollback_is_detected_even_if_the_whole_cluster_was_down() {
 }
 
 /// Forks the schema: the last machine alone keeps the table `early`, and is down while the first `majority` machines are
-/// rolled back, and `late` is created. The machines in between miss `early`.
-async fn fork_schema(script: &Script, majority: u32) {
+/// rolled back, and `late` is created. The machines in between miss `early`. Each fork also runs its statements.
+async fn fork_schema(script: &Script, majority: u32, early: &[&str], late: &[&str]) {
     let (cluster, last) = (&script.cluster, script.cluster.options.nodes - 1);
     let copies = Vec::from_iter((0..majority).map(|machine| cluster.disk(machine).fs().fork()));
     // The peers hear of a later position in each commit log than the copy has.
@@ -68,6 +68,9 @@ async fn fork_schema(script: &Script, majority: u32) {
     }
     script.execute(0, "CREATE TABLE ks.early (k text PRIMARY KEY, v text)").await;
     script.execute(0, "INSERT INTO ks.early (k, v) VALUES ('a', 'kept') USING CONSISTENCY QUORUM").await;
+    for statement in early {
+        script.execute(0, statement).await;
+    }
     script.sleep(1).await;
 
     cluster.crash(last, true);
@@ -80,6 +83,9 @@ async fn fork_schema(script: &Script, majority: u32) {
     }
     script.sleep(20).await;
     script.execute(0, "CREATE TABLE ks.late (k text PRIMARY KEY, v text)").await;
+    for statement in late {
+        script.execute(last - 1, statement).await;
+    }
     script.sleep(1).await;
     script.start(last).await;
     script.wait_until_healthy().await;
@@ -95,7 +101,7 @@ async fn fork_schema(script: &Script, majority: u32) {
 fn rolled_back_majority_regains_its_tables_although_it_has_changed_the_schema() {
     let options = SimOptions { repair_interval_s: 3600, ..script::options(3) };
     script::run(options, "'dc1': 3", |script| async move {
-        fork_schema(&script, 2).await;
+        fork_schema(&script, 2, &[], &[]).await;
         for machine in script.machines() {
             let rows = script.execute(machine, "SELECT v FROM ks.early USING CONSISTENCY ONE").await;
             assert!(rows.contains("kept"), "{machine}: {rows}");
@@ -104,8 +110,53 @@ fn rolled_back_majority_regains_its_tables_although_it_has_changed_the_schema() 
 }
 
 #[test]
+fn values_of_a_column_that_one_fork_added_are_not_shown_in_that_of_the_other() {
+    script::run(script::options(3), "'dc1': 3", |script| async move {
+        script.execute(0, "CREATE TABLE ks.both (k text PRIMARY KEY)").await;
+        let early = [
+            "ALTER TABLE ks.both ADD (secret text, kept text)",
+            "INSERT INTO ks.both (k, secret, kept) VALUES ('a', 'hidden', 'early') USING CONSISTENCY QUORUM",
+        ];
+        let late = [
+            "ALTER TABLE ks.both ADD public text",
+            "INSERT INTO ks.both (k, public) VALUES ('b', 'late') USING CONSISTENCY QUORUM",
+        ];
+        fork_schema(&script, 2, &early, &late).await;
+        for machine in script.machines() {
+            assert!(
+                script.node(machine).view().schema.table("ks", "both").unwrap().column("public").is_none()
+            );
+            let rows =
+                script.execute(machine, "SELECT forked_2, kept FROM ks.both USING CONSISTENCY ALL").await;
+            assert!(
+                ["hidden", "early", "late"].iter().all(|value| rows.contains(value)),
+                "{machine}: {rows}"
+            );
+        }
+    });
+}
+
+/// The proposer of the last change has a promise for its next one, and the merge has not changed the schema's version.
+#[test]
+fn first_change_after_forks_have_merged_builds_on_both() {
+    script::run(script::options(5), "'dc1': 3", |script| async move {
+        let late = [
+            "ALTER TABLE ks.late ADD a int",
+            "ALTER TABLE ks.late ADD b int",
+            "ALTER TABLE ks.late ADD c int",
+        ];
+        fork_schema(&script, 3, &[], &late).await;
+        script.execute(3, "ALTER TABLE ks.early ADD w int").await;
+    });
+}
+
+#[test]
 fn forked_schemas_merge_after_the_rolled_back_nodes_have_caught_up() {
-    script::run(script::options(5), "'dc1': 3", |script| async move { fork_schema(&script, 3).await });
+    script::run(
+        script::options(5),
+        "'dc1': 3",
+        |script| async move { fork_schema(&script, 3, &[], &[]).await },
+    );
 }
 
 /// A false rollback detection would fail the run, because no fault explains its log message.

@@ -6,7 +6,7 @@ use dunlin_ring::{
     BlockedChange, ChangeSubject, DataLoss, LayoutChain, LayoutDigest, StagedChange, Staging, describe_losses,
 };
 use dunlin_types::HostId;
-use dunlin_types::schema::{Schema, SchemaStamp};
+use dunlin_types::schema::Schema;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -59,16 +59,20 @@ pub fn accept_flag(losses: &[DataLoss]) -> String {
 pub(crate) struct LossCheck {
     /// Requested topology changes that are held back because they would lose data.
     pub(crate) blocked: Vec<BlockedChangeReport>,
-    /// Newest ring layout, staged changes and schema version that `blocked` was computed from.
-    pub(crate) blocked_for: Option<(LayoutDigest, Arc<Staging>, SchemaStamp)>,
-    /// The nodes that the changes wait for, with the digest of the chain, the usable hosts and the schema version that
-    /// they were computed from.
+    /// Newest ring layout and staged changes that `blocked` was computed from.
+    pub(crate) blocked_for: Option<(LayoutDigest, Arc<Staging>)>,
+    /// The nodes that the changes wait for, with the digest of the chain and the usable hosts that they were computed from.
     awaited: Option<(AwaitedInputs, BTreeSet<HostId>)>,
 }
 
-type AwaitedInputs = ([u8; 32], BTreeSet<HostId>, SchemaStamp);
+type AwaitedInputs = ([u8; 32], BTreeSet<HostId>);
 
 impl LossCheck {
+    /// Has the results computed again, because the schema has changed. Its version need not have.
+    pub(crate) fn invalidate(&mut self) {
+        (self.blocked_for, self.awaited) = (None, None);
+    }
+
     /// Returns [`LayoutChain::waits_for`], which is computed only if its inputs have changed.
     pub(crate) fn waits_for(
         &mut self,
@@ -76,7 +80,7 @@ impl LossCheck {
         live: BTreeSet<HostId>,
         schema: &Schema,
     ) -> BTreeSet<HostId> {
-        let inputs = (chain.digest(), live, schema.version());
+        let inputs = (chain.digest(), live);
         self.awaited.take_if(|(known, _)| *known != inputs);
         let compute = || {
             let awaited = chain.waits_for(&inputs.1, &keyspaces_with_tables(schema));

@@ -92,6 +92,7 @@ impl MembershipState {
         self.schema_ballot = self.schema_ballot.max(ballot);
         self.schema_checksum = schema.checksum();
         self.schema = schema;
+        self.loss_check.invalidate();
     }
 
     /// Returns a modifiable copy of the chain, or `None` if this node has no cluster. Modifications take effect

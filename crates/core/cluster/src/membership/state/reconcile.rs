@@ -233,7 +233,7 @@ impl MembershipState {
     /// new ones.
     pub(crate) fn find_blocked_changes(&mut self) {
         let (Some(chain), check) = (&self.chain, &mut self.loss_check) else { return };
-        let inputs = (chain.newest().digest(), chain.staging().clone(), self.schema.version());
+        let inputs = (chain.newest().digest(), chain.staging().clone());
         // Replaced even if it is equal, so that the next comparison is one of pointers.
         if check.blocked_for.replace(inputs.clone()) == Some(inputs) {
             return;
