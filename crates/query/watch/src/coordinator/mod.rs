@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::sync::Semaphore;
 
-/// Maximum number of groups for which one worker reads at a time. Waiting groups do not count.
+/// Maximum number of groups for which one worker reads at a time. Groups that wait for a change do not count.
 const ROUNDS_MAX: usize = 32;
 
 /// Coordinates the polls of one worker's clients.

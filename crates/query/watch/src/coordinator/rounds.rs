@@ -9,7 +9,7 @@ use crate::progress::WatchProgress;
 use crate::request::{PAGE_BYTES, WatchEvent, WatchRequest, WatchResetReason};
 use crate::subscriptions::RegisteredPoll;
 use dunlin_peers::core::count;
-use dunlin_peers::load::record_memory::KeptRecords;
+use dunlin_peers::load::record_memory::{KeptRecords, UNIT_BYTES};
 use dunlin_peers::message::watch::{WatchAction, WatchReply};
 use dunlin_peers::trace;
 use dunlin_peers::view::View;
@@ -103,32 +103,42 @@ impl<'a> WatchPoll<'a, '_> {
         let deadline = core.runtime.mono().after(request.timeout);
         let mut view = core.views.load();
         let mut retry = LayoutRetry::new(core, deadline);
-        let mut reserved = KeptRecords::default();
+        let (mut reserved, mut permit) = (KeptRecords::default(), None);
         loop {
             let table = watch.coordinator.table_view(&view, &request.table)?;
             let started = core.runtime.mono();
             let memory = Mutex::new(RoundMemory { kept: take(&mut reserved), needed: None });
             let round =
                 WatchRound { watch, view, table, level: request.consistency, started, deadline, memory };
-            let failure = match self.run_round(&round).await {
+            let failure = match self.run_round(&round, &mut permit).await {
                 Err(PollFailure::Read(failure)) => failure,
                 outcome => return outcome,
             };
             let needed = round.memory.into_inner().needed;
             view = match needed {
+                // The round keeps its permit. Another in its place would also read records only to drop them.
                 Some(bytes) => {
                     reserved.bytes = bytes;
                     core.wait_for_read_memory(&mut reserved, 1, deadline).await?;
                     core.views.load()
                 }
-                None => retry.after(&round.view, failure).await?,
+                None => {
+                    permit = None;
+                    retry.after(&round.view, failure).await?
+                }
             };
         }
     }
 
     /// Gives the group its result. If the round finds no change, it ends only when there is a reason for the next.
-    async fn run_round(&mut self, round: &WatchRound<'_>) -> Result<(), PollFailure> {
-        let mut permit = self.admit(round).await?;
+    async fn run_round(
+        &mut self,
+        round: &WatchRound<'_>,
+        permit: &mut Option<SemaphorePermit<'a>>,
+    ) -> Result<(), PollFailure> {
+        if permit.is_none() {
+            *permit = Some(self.admit(round).await?);
+        }
         count(&self.watch.stats.rounds);
         if let Some(deleted) = &self.progress.pending {
             let page = WatchPageBuilder::new(round, self.request, self.progress.clone());
@@ -167,12 +177,16 @@ impl<'a> WatchPoll<'a, '_> {
         // An idle poll gives up its permit and memory while it waits, so that it does not delay polls that have changes.
         while calls.replies.values().all(|reply| is_idle(&reply.page)) {
             self.settle(round, boxed(self.build(round, &owners, calls.replies.clone(), started)).await?)?;
-            drop((permit, take(&mut *round.memory.lock())));
+            drop((permit.take(), take(&mut *round.memory.lock())));
             if !self.wait(round, &mut calls).await {
                 return Ok(());
             }
+            // Invariant E7: large records do not wait for a permit, because its holder may wait for their memory.
+            if self.watch.rounds.available_permits() == 0 && round.memory.lock().kept.bytes > UNIT_BYTES {
+                return Ok(());
+            }
+            *permit = Some(self.admit(round).await?);
             calls.keep_records()?;
-            permit = self.admit(round).await?;
         }
         self.settle(round, boxed(self.build(round, &owners, calls.replies, started)).await?)
     }

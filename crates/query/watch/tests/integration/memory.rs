@@ -87,6 +87,19 @@ fn round_that_has_waited_for_memory_has_enough_for_all_replicas() {
     assert!((21..=40).contains(&rounds), "{rounds}");
 }
 
+/// If all of them read at once, the pages that are dropped would leave no time for those that are kept.
+#[test]
+fn no_further_round_reads_in_place_of_one_that_waits_for_memory() {
+    let cluster = new_cluster();
+    let _others = reserve(&cluster.nodes[0].core.node.read_memory, usize::MAX);
+    let watchers = Vec::from_iter((0..100).map(|_| TestWatcher::new(&cluster, 10)));
+    let check = async {
+        cluster.pause(1_000).await;
+        assert_eq!(cluster.watches[0].stats.rounds.load(Ordering::Relaxed), 32);
+    };
+    cluster.sim.run(join(join_all(watchers.iter().map(|watcher| watcher.peek(&cluster))), check));
+}
+
 #[test]
 fn idle_poll_waits_for_memory_for_the_page_of_a_slow_replica() {
     let cluster = new_cluster();
