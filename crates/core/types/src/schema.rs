@@ -375,7 +375,7 @@ impl Schema {
         for (keyspace, tables) in &other.tables {
             let own = self.tables.entry(keyspace.clone()).or_default();
             for (name, table) in tables {
-                let merged = forks::merge_table(own.get(name).unwrap_or(table), table);
+                let merged = merge_tables(own.get(name).unwrap_or(table), table);
                 own.insert(name.clone(), merged);
             }
         }
@@ -386,7 +386,7 @@ impl Schema {
         let includes_columns = |(keyspace, tables): (&String, &RegisterMap<Arc<TableDef>>)| {
             tables.iter().all(|(name, table)| {
                 let own = &self.tables[keyspace][name];
-                forks::merge_table(own, table) == *own
+                merge_tables(own, table) == *own
             })
         };
         includes(&self.keyspaces, &other.keyspaces)
@@ -476,6 +476,14 @@ fn join<T: Clone>(registers: &mut RegisterMap<T>, others: &RegisterMap<T>) {
     for (name, register) in others {
         set(registers, name.clone(), register.clone());
     }
+}
+
+/// Returns the later of two registers of one name. If they define the same table, it has the columns of both.
+fn merge_tables(own: &Register<Arc<TableDef>>, other: &Register<Arc<TableDef>>) -> Register<Arc<TableDef>> {
+    let (later, earlier) = if own.stamp < other.stamp { (other, own) } else { (own, other) };
+    let both = later.value.as_deref().zip(earlier.value.as_deref());
+    let merged = both.and_then(|(new, old)| forks::merge_table(new, old, own.stamp == other.stamp));
+    Register { stamp: later.stamp, value: merged.map(Arc::new).or_else(|| later.value.clone()) }
 }
 
 fn set<T>(registers: &mut RegisterMap<T>, name: String, register: Register<T>) {

@@ -62,7 +62,7 @@ impl ColumnKind {
     }
 }
 
-/// Definition of a column. It is serialised only as JSON.
+/// Definition of a column.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ColumnDef {
     /// Id of the column, which a rename does not change.

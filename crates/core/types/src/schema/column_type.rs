@@ -102,13 +102,28 @@ pub struct FieldDef {
     pub name: String,
     /// Name with which the field was created, unless release 0.1.0 has stored it. It tells a renamed field from that of
     /// another fork of the schema, and plays no part in equality.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, with = "json_only")]
     pub original_name: Option<String>,
     /// Field type.
     pub ty: ColumnType,
     /// Whether the field is a collection that was declared without `frozen`. A type with such a field can only
     /// be used frozen.
     pub is_multi_cell: bool,
+}
+
+/// Keeps a value in a schema's JSON, and leaves it out of binary messages, whose encoding is frozen.
+mod json_only {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(value: &impl Serialize, serializer: S) -> Result<S::Ok, S::Error> {
+        if serializer.is_human_readable() { value.serialize(serializer) } else { serializer.serialize_unit() }
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<String>, D::Error> {
+        if deserializer.is_human_readable() { Deserialize::deserialize(deserializer) } else { Ok(None) }
+    }
 }
 
 impl FieldDef {

@@ -4,25 +4,22 @@
 //! can give one of them two meanings. Nothing tells such values apart, so their column or field is renamed to
 //! `forked_N`: no statement mistakes them, and they stay stored. Without a fork, the merge is the later definition.
 
-use super::{ColumnDef, ColumnType, Columns, FieldDef, Register, TableDef, UserType};
+use super::column::{ColumnDef, Columns};
+use super::column_type::{ColumnType, FieldDef, UserType};
+use super::table::TableDef;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-type TableRegister = Register<Arc<TableDef>>;
-
-/// Returns the later of two registers of one name. If they define the same table, it has the columns of both.
-pub(super) fn merge_table(own: &TableRegister, other: &TableRegister) -> TableRegister {
-    let (later, earlier) = if own.stamp < other.stamp { (other, own) } else { (own, other) };
-    if let (Some(new), Some(old)) = (&later.value, &earlier.value)
-        && new.id == old.id
-        && new.columns != old.columns
-        && let Some(columns) = merge_columns(&new.columns, &old.columns, own.stamp == other.stamp)
-        && columns != new.columns
-    {
-        let value = Some(Arc::new(TableDef { columns, ..TableDef::clone(new) }));
-        return Register { stamp: later.stamp, value };
+/// Returns `later` with the columns of both definitions, or `None` if it stays as it is.
+///
+/// A merge keeps the stamp, so definitions of one stamp (`is_tie`) differ only by earlier merges. Their order must not
+/// matter: whatever one of them has dropped or renamed stays so.
+pub(super) fn merge_table(later: &TableDef, earlier: &TableDef, is_tie: bool) -> Option<TableDef> {
+    if later.id != earlier.id || later.columns == earlier.columns {
+        return None;
     }
-    later.clone()
+    let columns = merge_columns(&later.columns, &earlier.columns, is_tie)?;
+    (columns != later.columns).then(|| TableDef { columns, ..later.clone() })
 }
 
 /// Returns a hash of all that [`merge_table`] can change in a table.
@@ -40,9 +37,6 @@ pub(super) fn hash_columns(table: &TableDef) -> [u8; 32] {
 
 /// Returns `None` if the primary keys differ, as they can if a lost table was created again for its stored data, or if the
 /// result would exceed the limits of a table.
-///
-/// A merge keeps the stamp, so definitions of one stamp (`is_tie`) differ only by earlier merges. Their order must not
-/// matter: whatever one of them has dropped or renamed stays so.
 fn merge_columns(later: &Columns, earlier: &Columns, is_tie: bool) -> Option<Columns> {
     let (keys, old_keys) = (later.primary_key(), earlier.primary_key());
     if keys.len() != old_keys.len() || !keys.iter().zip(old_keys).all(|(new, old)| is_same_column(new, old)) {
