@@ -383,18 +383,11 @@ impl Schema {
 
     /// Returns whether merging `other` would change no definition. The time follows the size of `other`.
     pub fn includes(&self, other: &Schema) -> bool {
-        let includes_columns = |(keyspace, tables): (&String, &RegisterMap<Arc<TableDef>>)| {
-            tables.iter().all(|(name, table)| {
-                let own = &self.tables[keyspace][name];
-                merge_tables(own, table) == *own
-            })
-        };
         includes(&self.keyspaces, &other.keyspaces)
             && includes(&self.roles, &other.roles)
             && includes(&self.settings, &other.settings)
-            && includes_by_keyspace(&self.types, &other.types)
-            && includes_by_keyspace(&self.tables, &other.tables)
-            && other.tables.iter().all(includes_columns)
+            && includes_by_keyspace(&self.types, &other.types, includes)
+            && includes_by_keyspace(&self.tables, &other.tables, includes_tables)
     }
 
     /// Returns a hash of the stamps of all definitions, and of the columns, which a merge can change under one stamp.
@@ -456,8 +449,17 @@ fn includes<T>(registers: &RegisterMap<T>, others: &RegisterMap<T>) -> bool {
     others.iter().all(|(name, other)| registers.get(name).is_some_and(|own| own.stamp >= other.stamp))
 }
 
-/// Like [`includes`], for each keyspace.
-fn includes_by_keyspace<T>(registers: &KeyspaceRegisters<T>, others: &KeyspaceRegisters<T>) -> bool {
+/// Like [`includes`], for tables, which an earlier definition can change too.
+fn includes_tables(tables: &RegisterMap<Arc<TableDef>>, others: &RegisterMap<Arc<TableDef>>) -> bool {
+    others.iter().all(|(name, other)| tables.get(name).is_some_and(|own| merge_tables(own, other) == *own))
+}
+
+/// Returns whether `includes` holds for each keyspace.
+fn includes_by_keyspace<T>(
+    registers: &KeyspaceRegisters<T>,
+    others: &KeyspaceRegisters<T>,
+    includes: impl Fn(&RegisterMap<Arc<T>>, &RegisterMap<Arc<T>>) -> bool,
+) -> bool {
     let none = RegisterMap::new();
     others.iter().all(|(keyspace, named)| includes(registers.get(keyspace).unwrap_or(&none), named))
 }
