@@ -1,7 +1,6 @@
 //! Tests of what stored values mean after two forks of the schema have merged (invariant L7).
 
-use super::test_support::{run, schema_of};
-use super::user_types::has_current_copies;
+use super::test_support::{check_replay, run, schema_of};
 use dunlin_types::schema::Schema;
 
 const START: &str =
@@ -67,9 +66,9 @@ fn column_never_shows_the_values_that_another_fork_stored_under_its_id() {
 #[test]
 fn column_that_is_added_after_a_merge_has_an_id_that_no_fork_has_used() {
     let merged = merged_forks("ALTER TABLE r ADD x int", "ALTER TABLE r ADD y int");
-    let mut mended = run(&merged, "ALTER TABLE r ADD y int; ALTER TABLE r DROP forked_5").unwrap();
-    mended.merge(&merged);
-    assert_eq!(added_columns(&mended), "6 y");
+    let mut repaired = run(&merged, "ALTER TABLE r ADD y int; ALTER TABLE r DROP forked_5").unwrap();
+    repaired.merge(&merged);
+    assert_eq!(added_columns(&repaired), "6 y");
 
     let merged = merged_forks("ALTER TABLE r ADD x int; ALTER TABLE r DROP x", "ALTER TABLE r DROP a");
     assert_eq!(added_columns(&run(&merged, "ALTER TABLE r ADD y int").unwrap()), "6 y");
@@ -129,9 +128,9 @@ fn node_that_has_missed_changes_finds_no_fork_in_them() {
 #[test]
 fn table_of_one_fork_takes_the_type_of_the_other_if_that_extends_its_own() {
     let extended = merged_forks("ALTER TYPE tag ADD n int; ALTER TYPE tag RENAME t TO m", TAGGED);
-    assert!(has_current_copies(&run(&extended, "ALTER TABLE s ADD w int").unwrap()));
+    check_replay(&run(&extended, "ALTER TABLE s ADD w int").unwrap());
     let dropped = merged_forks("DROP TABLE r; DROP TYPE tag", TAGGED);
-    assert!(has_current_copies(&run(&dropped, "CREATE TYPE tag (t int)").unwrap()));
+    check_replay(&run(&dropped, "CREATE TYPE tag (t int)").unwrap());
 }
 
 #[test]
@@ -150,5 +149,5 @@ fn table_of_one_fork_never_reads_its_values_as_other_fields() {
         let error = run(schema, text).expect_err(text);
         assert!(error.contains("other fields than type tag"), "{text}: {error}");
     }
-    assert!(has_current_copies(&run(&other_type, "DROP TABLE s; ALTER TYPE tag ADD z int").unwrap()));
+    check_replay(&run(&other_type, "DROP TABLE s; ALTER TYPE tag ADD z int").unwrap());
 }

@@ -1,6 +1,6 @@
 //! Plans and commits schema statements in separate steps, so that tests can interleave them.
 
-use crate::schema::{SchemaOutcome, apply, default_schema};
+use crate::schema::{SchemaOutcome, apply, default_schema, describe};
 use crate::{Operation, SessionState, plan};
 use dunlin_cql::parse;
 use dunlin_types::schema::Schema;
@@ -39,4 +39,14 @@ pub(super) fn run(schema: &Schema, script: &str) -> Result<Schema, String> {
 
 pub(crate) fn schema_of(script: &str) -> Schema {
     run(&default_schema((Micros(1), HOST), 7, 3), script).unwrap()
+}
+
+/// Replaying gives each table and type the current definitions, so this also finds outdated copies.
+pub(super) fn check_replay(schema: &Schema) {
+    let replayed = schema_of(&describe::schema(schema).concat());
+    let types = |schema: &Schema| -> Vec<_> {
+        schema.tables().flat_map(|table| table.columns()).map(|column| column.ty.clone()).collect()
+    };
+    assert!(replayed.user_types().eq(schema.user_types()));
+    assert_eq!(types(&replayed), types(schema));
 }

@@ -2,7 +2,7 @@
 //!
 //! A check should fail where other nodes can do better, and not everywhere at once. It therefore counts members, rather
 //! than the replicas of each range: two dead nodes of a large cluster leave some range without a quorum, which no choice
-//! of the coordinator mends. For the same reason, both halves of an evenly split cluster pass.
+//! of the coordinator fixes. For the same reason, both halves of an evenly split cluster pass.
 
 use super::problem::HttpProblem;
 use super::request::RequestOptions;

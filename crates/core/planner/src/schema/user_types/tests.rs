@@ -2,24 +2,12 @@
 
 use crate::Operation;
 use crate::operation::authorization::{AuthRequirement, requirements};
-use crate::schema::describe;
 use crate::schema::is_applied;
-use crate::schema::test_support::{commit, planned, run, schema_of};
+use crate::schema::test_support::{check_replay, commit, planned, run, schema_of};
 use dunlin_types::limits::TYPE_DEPTH_MAX;
-use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::{Permission, Resource};
 
 const ITEM_AND_BOX: &str = "CREATE TYPE item (a int, b text); CREATE TYPE box (items list<frozen<item>>)";
-
-/// Replaying gives each table and type the current definitions, so this also finds outdated copies.
-fn check_replay(schema: &Schema) {
-    let replayed = schema_of(&describe::schema(schema).concat());
-    let types = |schema: &Schema| -> Vec<_> {
-        schema.tables().flat_map(|table| table.columns()).map(|column| column.ty.clone()).collect()
-    };
-    assert!(replayed.user_types().eq(schema.user_types()));
-    assert_eq!(types(&replayed), types(schema));
-}
 
 #[test]
 fn concurrent_changes_have_the_effect_of_running_in_commit_order() {
