@@ -376,7 +376,7 @@ fn metrics_use_the_format_in_the_accept_header() {
             for name in [
                 "process_resident_memory_bytes",
                 "process_open_fds",
-                "dunlin_build_info{version=\"0.1.0\"}",
+                concat!("dunlin_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"}"),
                 "dunlin_hints_dropped_total{rule=\"window\"}",
                 "dunlin_client_errors_total{operation=\"refused\",code=\"INVALID\"}",
                 "dunlin_replica_request_seconds_count{lane=\"request\"}",
