@@ -35,7 +35,7 @@ pub struct NightlyArgs {
     /// A Cassandra node for the migration step [default: download and start 5.0, 4.1 and 3.11 in turn]
     #[arg(long, value_name = "HOST[:PORT]")]
     cassandra: Option<String>,
-    /// Directory with a release's dunlin and nodetool, from which the upgrade step starts [default: build 0.1.0]
+    /// Directory with a release's dunlin and nodetool, from which the upgrade step starts [default: build 0.2.0]
     #[arg(long, value_name = "DIR", value_parser = absolute)]
     release_dir: Option<PathBuf>,
 }

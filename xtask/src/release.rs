@@ -6,18 +6,18 @@ use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::path::PathBuf;
 
-const TAG: &str = "v0.1.0";
-/// The commit at which the formats and protocols were frozen. It stands in for the tag in a clone without it.
-const FROZEN_COMMIT: &str = "d6de5e42ab7a95994cba2fab5c63b63bccf5e662";
+const TAG: &str = "v0.2.0";
+/// The commit of the previous release. It stands in for the tag in a clone without it.
+const RELEASE_COMMIT: &str = "db8f8f8738a873058ca2a45dd435a806e8f78cc0";
 /// A development build whose data has format 1, which only `dunlin migrate` can move.
 pub(crate) const FORMAT_1_COMMIT: &str = "11b5f385b4d0cbb1d7a0d05f6536f7f28e307a4e";
 /// Git's pattern for all golden files.
 const GOLDEN_FILES: &str = ":(glob)**/tests/golden/**";
 
-/// Returns the commit with the release's tag. If there is none, returns [`FROZEN_COMMIT`].
+/// Returns the commit with the release's tag. If there is none, returns [`RELEASE_COMMIT`].
 pub(crate) fn commit() -> Result<String> {
     let resolve = |name| command("git", &format!("rev-parse --verify {name}^{{commit}}")).read();
-    resolve(TAG).or_else(|_| resolve(FROZEN_COMMIT)).with_context(|| {
+    resolve(TAG).or_else(|_| resolve(RELEASE_COMMIT)).with_context(|| {
         format!("{TAG} is not in this checkout: run `git fetch --unshallow --tags`, or use --release-dir")
     })
 }

@@ -3,6 +3,7 @@
 //! The file records the host id, generation, and whether the last run shut down cleanly. See
 //! `docs/reference/semantics.md`, "Node identity, generations". Every change is durable before the call returns.
 
+use dunlin_peers::message::REVISION_MIN;
 use dunlin_storage::format::{self, FORMAT, UnsupportedFormat};
 use dunlin_storage::fs::{Fs, LockGuard, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::RESTORED;
@@ -98,7 +99,7 @@ struct NodeFile {
     /// Cluster id; absent until the node has joined a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster_id: Option<String>,
-    /// Protocol revision that all members are known to have reached; absent while that is the first.
+    /// Protocol revision that all members are known to have reached; absent until it has risen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     revision_in_use: Option<u32>,
     generation: u64,
@@ -233,9 +234,9 @@ impl Identity {
         Ok(())
     }
 
-    /// Returns the protocol revision that all members were last known to have reached.
+    /// Returns the protocol revision that all members were last known to have reached, and at least [`REVISION_MIN`].
     pub(crate) fn revision_in_use(&self) -> u32 {
-        self.file.lock().revision_in_use.unwrap_or(1)
+        self.file.lock().revision_in_use.unwrap_or_default().max(REVISION_MIN)
     }
 
     /// Durably records [`Identity::revision_in_use`].

@@ -10,7 +10,7 @@ use crate::replan::follow_truncation;
 use crate::result::QueryResult;
 use crate::services::{ClientServices, KEYS_IN_PARALLEL};
 use bytes::Bytes;
-use dunlin_peers::message::{FINGERPRINT_REVISION, FingerprintedId, RequestId};
+use dunlin_peers::message::{FingerprintedId, RequestId};
 use dunlin_planner::operation::{BatchOperation, ListChange, WriteOperation, WriteOrigin};
 use dunlin_replication::batch::BatchError;
 use dunlin_replication::coordinator::{PutOutcome, PutRequest, WriteTime};
@@ -102,7 +102,7 @@ fn replan(
 /// their cells depend on the stored rows.
 #[inline(always)]
 fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<PutRequest, QueryError> {
-    let request_id = write.request.map(|id| with_fingerprint(services, id.into_bytes(), write));
+    let request_id = write.request.map(|id| with_fingerprint(id.into_bytes(), write));
     if !write.contexts.is_empty() {
         open_contexts(services, write)?;
     }
@@ -122,17 +122,9 @@ fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<P
 }
 
 /// Returns the id by which replicas tell a retry of `write` from another write with the client's `id`.
-fn with_fingerprint(services: &ClientServices, id: RequestId, write: &WriteOperation) -> RequestId {
-    if !has_fingerprints(services) {
-        return id;
-    }
+fn with_fingerprint(id: RequestId, write: &WriteOperation) -> RequestId {
     let derived_from = write.stamp.filter(|_| write.table.conflicts == ConflictMode::Siblings);
     FingerprintedId::new(id, write.fingerprint(), derived_from.map(|stamp| stamp.client)).encode()
-}
-
-/// Returns whether all nodes tell writes apart by their contents and their clients.
-fn has_fingerprints(services: &ClientServices) -> bool {
-    services.coordinator.core().views.peek().revision >= FINGERPRINT_REVISION
 }
 
 /// Gives the changes of a write the contexts in its tokens.
@@ -429,7 +421,7 @@ async fn edit_lists(
     searched: &AtomicUsize,
 ) -> Result<(), QueryError> {
     let runtime = services.runtime();
-    let id = write_id(request, write, has_fingerprints(services));
+    let id = write_id(request, write);
     let mut editor = ListEditor::new(id.unwrap_or_else(|| runtime.random()), searched);
     let deadline = runtime.mono().after(request.timeout);
 
@@ -458,7 +450,7 @@ async fn edit_lists(
 
 /// Returns an id that a retry of the write shares: the hash of its request id, or else of its timestamps and list
 /// operations, and of the client if its driver has chosen them. Returns `None` if a retry cannot be told from a new write.
-fn write_id(request: &PutRequest, write: &WriteOperation, covers_client: bool) -> Option<u64> {
+fn write_id(request: &PutRequest, write: &WriteOperation) -> Option<u64> {
     let mut hasher = blake3::Hasher::new();
     if let Some(id) = &request.request_id {
         hasher.update(id);
@@ -474,7 +466,7 @@ fn write_id(request: &PutRequest, write: &WriteOperation, covers_client: bool) -
             let assigns =
                 elements.any(|one| one.column == list.column && one.operation == ElementOperation::Clear);
             if let Some(stamp) =
-                write.stamp.filter(|stamp| covers_client && stamp.micros == timestamp && !assigns)
+                write.stamp.filter(|stamp| stamp.micros == timestamp && !assigns)
             {
                 hasher.update(&stamp.client.to_le_bytes());
             }

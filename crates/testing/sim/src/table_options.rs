@@ -81,7 +81,7 @@ impl SimCollections {
 /// The table of places, whose clients check the rule of `siblings` tables for every cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SimPlaces {
-    /// Whether the nodes begin with protocol revision 1 and rows of data format 6, and are upgraded during the run.
+    /// Whether the nodes begin with the previous protocol revision and rows of data format 6, and are upgraded during the run.
     pub upgrades: bool,
 }
 

@@ -65,9 +65,6 @@ impl SchemaChanges {
         let view = self.core.views.load();
         schema::check_data_centers(&view.schema, &change, &view.layouts)
             .map_err(|error| schema_error(ErrorCode::Config, error.to_string()))?;
-        if let SchemaChange::CreateTable(def) = change.inner() {
-            view.check_counters(def)?;
-        }
         match change {
             SchemaChange::AlterKeyspace { from, to, sets_replication: true }
                 if from.replication != to.replication || self.is_altering(&from) =>

@@ -45,12 +45,8 @@ use std::sync::Arc;
 /// Revision of the internode protocol, including membership messages. Released messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
 pub const REVISION: u32 = 2;
-/// First revision in which a record may [have a cell map](dunlin_types::record::SiblingSet::has_cell_map).
-pub const CELL_MAP_REVISION: u32 = 2;
-/// First revision in which the id of a write covers its contents, and that of a driver's write also its client.
-pub const FINGERPRINT_REVISION: u32 = 2;
-/// First revision in which a proposer [reports](paxos::ProposedOperation::ReportedWrite) the state that a write leaves.
-pub const REPORT_REVISION: u32 = 2;
+/// Revision of the previous release. Nodes below it are rejected.
+pub const REVISION_MIN: u32 = 2;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
 /// It is sent in the form of [`Envelope::encode`]; `Deserialize` serves only to build samples.
@@ -116,7 +112,7 @@ pub enum ReplicaRequest {
     Reset(reset::ResetStep),
     /// Reads a key or a slice from the hints of a fallback replica.
     ReadHints(Box<hints::HintReadRequest>),
-    /// Asks an owner for its purge horizon at a token. Needs [`CELL_MAP_REVISION`].
+    /// Asks an owner for its purge horizon at a token.
     PurgeHorizon(TableId, Token),
 }
 

@@ -121,7 +121,7 @@ pub enum ProposedOperation {
     Read(Option<Slice>),
     /// Only finishes the changes of earlier ballots.
     Finish,
-    /// Like `Write`, and asks for a report on the state that it leaves. Needs [`super::REPORT_REVISION`].
+    /// Like `Write`, and asks for a report on the state that it leaves.
     ReportedWrite(ProposedWrite),
 }
 

@@ -1,6 +1,6 @@
 //! Request ids as replicas get them: a hash of the client's id, and a fingerprint of what the write changes.
 //!
-//! An id without a fingerprint, as nodes send it during an upgrade from revision 1, matches the same id with any.
+//! An id without a fingerprint, as data format 6 has saved it, matches the same id with any fingerprint.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -42,7 +42,7 @@ pub struct FingerprintedId {
 
 impl FingerprintedId {
     /// Combines an id with the hash of its write. `driver` is the hash of the client, if the id was derived from its
-    /// timestamp. Needs [`super::FINGERPRINT_REVISION`].
+    /// timestamp.
     pub fn new(id: RequestId, contents: u64, driver: Option<u64>) -> FingerprintedId {
         let bits = driver.map_or(contents & !DERIVED, |driver| (contents ^ driver) | DERIVED);
         let [fingerprint @ .., _, _] = (bits | KNOWN).to_le_bytes();

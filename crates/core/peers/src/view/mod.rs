@@ -24,7 +24,7 @@ use std::sync::atomic::AtomicUsize;
 
 use crate::levels::{CandidateReplicas, QuorumRequirements};
 use crate::mask::Mask;
-use crate::message::{CELL_MAP_REVISION, Envelope, REVISION, ReplicaRequest};
+use crate::message::{Envelope, REVISION, ReplicaRequest};
 use crate::view::hedge::CenterLatencies;
 use crate::view::keyspace::replication_under;
 pub use crate::view::keyspace::{KeyspaceView, LayoutPlacement};
@@ -36,10 +36,9 @@ use bytes::Bytes;
 use dunlin_ranges::purge::OwnedVnode;
 use dunlin_ring::{Fence, Layout, LayoutStamp, MissedTransfers};
 use dunlin_types::consistency::majority;
-use dunlin_types::error::WriteApplied;
 use dunlin_types::schema::Schema;
 use dunlin_types::{
-    ClusterError, Consistency, ErrorCode, HostId, NotReadyReason, TableDef, TableId, Token, TokenRange,
+    Consistency, HostId, NotReadyReason, TableDef, TableId, Token, TokenRange,
 };
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,8 +82,6 @@ pub struct View {
     pub has_far_peers: bool,
     /// Highest protocol [`REVISION`] that all members support.
     pub revision: u32,
-    /// Names of the nodes that are not known to support a later one; none if that is this build's.
-    pub outdated: Vec<String>,
     /// What the members that were absent from topology changes have yet to do.
     pub missed: Arc<MissedTransfers>,
     /// Keyspaces in which an operator has accepted that the ranges of a removed node are streamed from whichever owners
@@ -175,7 +172,6 @@ impl View {
             peers,
             has_far_peers,
             revision: REVISION,
-            outdated: Vec::new(),
             missed,
             keyspaces_without_quorum: BTreeSet::new(),
             broken_links: BTreeSet::new(),
@@ -319,43 +315,6 @@ impl View {
     /// Returns a node's name, or its host id if it is not a member.
     pub fn name_of(&self, host: HostId) -> String {
         self.peers.get(&host).map_or_else(|| host.to_string(), |peer| peer.name.clone())
-    }
-
-    /// Checks that every member can store a [cell map](dunlin_types::record::SiblingSet::has_cell_map).
-    ///
-    /// # Errors
-    ///
-    /// Fails with UNAVAILABLE and `applied=no`, and names the members to upgrade.
-    pub fn check_cell_maps(&self) -> Result<(), Box<ClusterError>> {
-        if self.revision >= CELL_MAP_REVISION {
-            return Ok(());
-        }
-        let message = format!(
-            "a renewal, or a write that keeps a part of a row in a table with siblings, needs protocol revision \
-             {CELL_MAP_REVISION} on every member: upgrade and start {}, or read the row and write all of it",
-            self.outdated.join(", ")
-        );
-        let error = ClusterError::new(ErrorCode::Unavailable, message);
-        Err(Box::new(ClusterError { applied: Some(WriteApplied::No), ..error }))
-    }
-
-    /// Checks that every member can keep the counters of a new table. An earlier revision would have Paxos decide those of
-    /// a `siblings` table, and miscount.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`View::check_cell_maps`].
-    pub fn check_counters(&self, table: &TableDef) -> Result<(), Box<ClusterError>> {
-        if self.revision >= CELL_MAP_REVISION || !table.has_available_counters() {
-            return Ok(());
-        }
-        let message = format!(
-            "counters with conflicts = 'siblings' need protocol revision {CELL_MAP_REVISION} on every member: \
-             upgrade and start {}, or omit conflicts",
-            self.outdated.join(", ")
-        );
-        let error = ClusterError::new(ErrorCode::Unavailable, message);
-        Err(Box::new(ClusterError { applied: Some(WriteApplied::No), ..error }))
     }
 
     /// Returns a table's name as `keyspace.table`, or its id if it is not in the schema.

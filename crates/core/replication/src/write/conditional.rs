@@ -74,7 +74,6 @@ impl Coordinator {
         let record = match stored {
             Some(Record::Siblings(set)) => {
                 let versioner = Versioner::new(&self.core, table);
-                versioner.check_revision()?;
                 let dot = versioner.paxos_dot(scope, counter, [set]);
                 let mut renewed = set.clone();
                 renewed.renew(table, (dot, time.written), expires, time.wall).map_err(corrupt)?;

@@ -199,14 +199,3 @@ fn retry_through_another_replica_counts_once() {
         });
     }
 }
-
-#[test]
-fn table_needs_the_second_protocol_revision() {
-    let cluster = cluster();
-    let mut view = dunlin_peers::view::View::build(cluster.parts(0, &[]), None);
-    assert!(view.check_counters(&cluster.rows).is_ok());
-    view.revision = 1;
-    assert_eq!(view.check_counters(&cluster.rows).unwrap_err().applied, Some(WriteApplied::No));
-    let with_paxos = TableDef { conflicts: ConflictMode::LastWriteWins, ..TableDef::clone(&cluster.rows) };
-    assert!(view.check_counters(&with_paxos).is_ok());
-}

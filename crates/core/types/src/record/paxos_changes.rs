@@ -88,7 +88,7 @@ pub enum ReceiptOutcome {
     NotApplied(Option<Bytes>),
     /// The statement could not be evaluated. Contains the error.
     Failed(Bytes),
-    /// The statement was applied. Contains a report on the state that it left. Needs protocol revision 2.
+    /// The statement was applied. Contains a report on the state that it left.
     Reported(Bytes),
 }
 

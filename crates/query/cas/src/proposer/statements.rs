@@ -9,7 +9,6 @@ use crate::request::{CasOutcome, CasReads, CasRequest, SerialRead};
 use dunlin_paxos::is_quiescent;
 use dunlin_peers::core::{ReplicationCore, count};
 use dunlin_peers::load::hot_keys::KeyAccess;
-use dunlin_peers::message::REPORT_REVISION;
 use dunlin_peers::message::paxos::{
     PaxosAction, PaxosReads, PaxosResponse, PaxosVote, ProposeOutcome, ProposeRequest, ProposedOperation,
     ProposedWrite,
@@ -126,7 +125,7 @@ impl Proposer {
         let generated = || ReceiptId::Server { issued: core.runtime.wall(), nonce: core.runtime.random() };
         let id = request.request_id.map_or_else(generated, ReceiptId::Client);
         let write = ProposedWrite { id, fingerprint, statement, rows, any_row, deleted, returns_rows };
-        let operation = if request.wants_report && voters.target.view.revision >= REPORT_REVISION {
+        let operation = if request.wants_report {
             ProposedOperation::ReportedWrite(write)
         } else {
             ProposedOperation::Write(write)

@@ -1,6 +1,7 @@
 //! Scripted tests of partial writes to a `siblings` table.
 
 use crate::script::{Script, options, run};
+use dunlin_peers::message::{REVISION, REVISION_MIN};
 use dunlin_peers::message::hints::Hint;
 use dunlin_peers::store::ReplicaStore;
 use dunlin_sim::options::SimOptions;
@@ -144,23 +145,24 @@ fn deletion_with_the_context_of_an_upsert_keeps_the_conflict_beside_it() {
 }
 
 #[test]
-fn partial_writes_wait_for_the_upgrade_of_every_member_and_only_once() {
+fn revision_rises_with_the_upgrade_of_every_member_and_never_falls() {
     let upgrading =
         SimOptions { places: Some(SimPlaces { upgrades: true }), duration: 1 << 32, ..options(3) };
     run(upgrading, "'dc1': 3", |script| async move {
-        const PARTIAL: &str = "UPDATE ks.t SET w = 'partial' WHERE k = 'a'";
+        const PARTIAL: &str = "UPDATE ks.t USING REQUEST '00000000-0000-4000-8000-000000000001' \
+                               SET w = 'partial' WHERE k = 'a'";
         create_row(&script).await;
         script.execute(0, "UPDATE ks.t SET v = 'whole', w = 'row' WHERE k = 'a'").await;
-        for refused in [PARTIAL, "UPDATE ks.t USING TTL 900 WHERE k = 'a'"] {
-            let error = script.try_execute(0, refused).await.unwrap_err();
-            assert!(error.contains("n1, n2, n3") && error.contains("applied=no"), "{error}");
-        }
+        script.execute(0, PARTIAL).await;
+        script.execute(0, "UPDATE ks.t SET w = 'later' WHERE k = 'a'").await;
+        assert_eq!(script.node(0).view().revision, REVISION_MIN);
 
         script.cluster.clone().upgrade().await;
         script.sleep(5).await;
         script.wait_until_healthy().await;
+        assert_eq!(script.node(0).view().revision, REVISION);
         script.execute(0, PARTIAL).await;
-        assert_eq!(rows(&script, 1).await, ["whole\tpartial"]);
+        assert_eq!(rows(&script, 1).await, ["whole\tlater"], "the retry is recognised");
 
         // The others cannot learn the revision of the third node again.
         for machine in script.machines() {
@@ -170,7 +172,7 @@ fn partial_writes_wait_for_the_upgrade_of_every_member_and_only_once() {
             script.start(machine).await;
         }
         script.sleep(20).await;
-        script.execute(0, PARTIAL).await;
+        assert_eq!(script.node(0).view().revision, REVISION);
     });
 }
 

@@ -258,7 +258,6 @@ impl MembershipState {
 
         let mut view = View::build(parts, previous);
         view.revision = self.revision;
-        view.outdated = self.outdated_nodes();
         if let Some(chain) = self.chain.as_ref().filter(|chain| chain.in_transition()) {
             view.keyspaces_without_quorum =
                 chain.keyspaces_without_quorum(&keyspaces_with_tables(&self.schema));

@@ -39,16 +39,6 @@ impl MembershipState {
         has_risen
     }
 
-    /// Returns the names of the nodes that keep the revision in use from rising, in alphabetical order.
-    pub(super) fn outdated_nodes(&self) -> Vec<String> {
-        if self.revision >= dunlin_peers::message::REVISION {
-            return Vec::new();
-        }
-        let nodes = self.nodes_with_a_say().into_iter();
-        let outdated = nodes.filter(|host| self.announced(*host, key::REVISION) <= self.revision);
-        outdated.map(|host| self.name(host)).collect::<BTreeSet<_>>().into_iter().collect()
-    }
-
     /// Fails, with a remedy in the message, if a peer announces in `delta` that it lacks the revision in use.
     pub(crate) fn check_revision(
         &self,
@@ -58,8 +48,8 @@ impl MembershipState {
     ) -> Result<(), ExchangeError> {
         match gossiped_value(delta, peer, key::REVISION).map(|text| announced_revision(Some(&text))) {
             Some(revision) if revision < self.revision => ExchangeError::conflict(format!(
-                "node {name} supports protocol revision {revision}, but the cluster already uses revision {}: install \
-                 the release that the other members run",
+                "node {name} supports protocol revision {revision}, but the cluster needs revision {}: upgrade that \
+                 node (docs/operating/upgrade.md)",
                 self.revision
             )),
             _ => Ok(()),

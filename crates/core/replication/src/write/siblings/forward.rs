@@ -39,10 +39,6 @@ impl Coordinator {
         let level = request.consistency;
         let mut layout_retry = LayoutRetry::new(&self.core, deadline);
         let mut view = self.core.views.load();
-        // A replica of an earlier revision would accept the write, and copy the cells that it does not set.
-        if request.rows.iter().any(|row| row.is_partial) {
-            view.check_cell_maps()?;
-        }
 
         loop {
             let target = self.client_target(view, def, request.key(), level, request.is_strict)?;

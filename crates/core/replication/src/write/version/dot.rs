@@ -24,8 +24,7 @@ impl Versioner<'_> {
     /// # Errors
     ///
     /// Fails with TOO_MANY_SIBLINGS if a row would exceed the limit on the number or total size of live siblings, and
-    /// with TOO_LARGE if the write adds elements to a row that is too large. Fails with UNAVAILABLE if a member could not
-    /// store the record.
+    /// with TOO_LARGE if the write adds elements to a row that is too large.
     pub fn add_sibling(
         &self,
         write: &SiblingWrite,
@@ -210,7 +209,6 @@ mod tests {
                 backdated_after: Duration::MAX,
                 tombstone_period_bits: key::PERIOD_BITS,
                 large_siblings: &LargeSiblingSets::default(),
-                views: None,
             };
             let author = Author::Replica { range: &StubRange(complete), detach_threshold_bytes: usize::MAX };
             let value = RecordValue { written: Hlc::default(), expires: None, data: Some("old".into()) };

@@ -173,6 +173,5 @@ fn with_versioner<T>(table: &TableDef, actor: Actor, work: impl FnOnce(&Versione
         backdated_after: Duration::MAX,
         tombstone_period_bits: key::PERIOD_BITS,
         large_siblings: &LargeSiblingSets::default(),
-        views: None,
     })
 }

@@ -21,7 +21,6 @@ use dunlin_peers::core::ReplicationCore;
 use dunlin_peers::message::{MergeReason, WriteMark};
 use dunlin_peers::node::detached_dots::DetachedDots;
 use dunlin_peers::node::large_siblings::LargeSiblingSets;
-use dunlin_peers::view::current::Views;
 use dunlin_types::cluster_time::ClusterTime;
 use dunlin_types::{Actor, ConflictMode, Record, TableDef};
 use std::sync::atomic::AtomicU64;
@@ -50,8 +49,6 @@ pub(crate) struct Versioner<'a> {
     backdated_after: Duration,
     tombstone_period_bits: u32,
     large_siblings: &'a LargeSiblingSets,
-    /// Source of the members' protocol revision. Without it, the caller checks that.
-    views: Option<&'a Views>,
 }
 
 impl<'a> Versioner<'a> {
@@ -68,7 +65,6 @@ impl<'a> Versioner<'a> {
             backdated_after: core.node.time.bounds.backdating,
             tombstone_period_bits: core.node.config.tombstone_period_bits,
             large_siblings: &core.node.large_siblings,
-            views: Some(&core.views),
         }
     }
 }

@@ -53,20 +53,10 @@ impl Versioner<'_> {
         let row = version.row;
         let seen = row.context.as_ref().map_or_else(|| Cow::Owned(prior.set.seen().clone()), Cow::Borrowed);
         let whole = self.whole_row(version, &prior.set, &seen).map_err(|error| version.corrupt(&error))?;
-        let is_partial = whole.is_none();
-        let set = match whole {
-            Some(value) => self.write_whole(version, prior, seen, value)?,
-            None => self.write_partial(version, prior, &seen)?,
-        };
-        if is_partial || set.has_cell_map() {
-            self.check_revision()?;
+        match whole {
+            Some(value) => self.write_whole(version, prior, seen, value),
+            None => self.write_partial(version, prior, &seen),
         }
-        Ok(set)
-    }
-
-    /// Fails unless every member can store a cell map.
-    pub fn check_revision(&self) -> Result<(), Box<ClusterError>> {
-        self.views.map_or(Ok(()), |views| views.peek().check_cell_maps())
     }
 
     /// Returns the value of a whole write; `None` if the write is partial.

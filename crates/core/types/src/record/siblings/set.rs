@@ -85,7 +85,7 @@ impl SiblingSet {
         whole.chain(self.map.iter().flat_map(|map| &map.rows))
     }
 
-    /// Returns whether the record has a cell map, which needs data format 7 and protocol revision 2.
+    /// Returns whether the record has a cell map, which needs data format 7.
     pub fn has_cell_map(&self) -> bool {
         self.map.is_some()
     }

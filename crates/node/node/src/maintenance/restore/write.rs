@@ -9,7 +9,6 @@ use dunlin_query::pacer::Pacer;
 use dunlin_replication::coordinator::ScanRequest;
 use dunlin_replication::write::load::record_batch::RecordBatch;
 use dunlin_types::record::raw::floor_max;
-use dunlin_types::record::raw::has_cell_map;
 use dunlin_types::runtime::{Runtime, blocking, timeout};
 use dunlin_types::{ConflictMode, Consistency, Key, Record, ScannedRecord, TableDef, TableId};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -94,12 +93,6 @@ impl BatchWriter {
     pub(super) async fn write(&self, batch: &Arc<RecordBatch>) -> Result<(), RestoreWriteError> {
         self.check_purging(batch, "would come back").await?;
         self.check_owners(batch)?;
-        let view = self.calls.coordinator.core().views.load();
-        if let Err(error) = view.check_cell_maps()
-            && batch.records().any(|(_, _, record)| has_cell_map(record))
-        {
-            return Err(RestoreWriteError::Incompatible(error.message));
-        }
 
         let ingested = timeout(self.runtime(), CHECKED_WRITE_TIMEOUT, self.ingest(batch)).await;
         match ingested.unwrap_or_else(|| Err(TOO_SLOW.to_owned())) {
