@@ -10,6 +10,7 @@ import itertools
 import os
 import re
 import time
+import uuid
 from functools import partial
 from pathlib import Path
 
@@ -59,7 +60,7 @@ def operate(cluster, old, new, note):
 
 
 def write_old_rows(node):
-    """Leaves siblings with inherited cells, and returns their context and what a read shows."""
+    """Leaves siblings of partial writes, and returns their context and what a read shows."""
     node.execute("CREATE TABLE parts (k int PRIMARY KEY, a text, b text, s set<int>) WITH conflicts = 'siblings'")
     node.execute("INSERT INTO parts (k, a, b, s) VALUES (1, 'a0', 'b0', {1, 2}) USING CONSISTENCY ALL")
     first = context_of_parts(node)
@@ -72,17 +73,16 @@ def context_of_parts(node):
     return re.search(r"\w[\w-]{29,}", node.execute("SELECT CONTEXT(a) FROM parts WHERE k = 1"))[0]
 
 
-def refuse_partial_write(old, new, shown, note):
-    note("a partial write waits for the upgrade")
+def retry_across_releases(old, new, shown, note):
+    note("increments are retried on the other release")
     if new.execute(SELECT_PARTS) != shown:
         raise Failed(f"{new} shows other siblings than the release")
-    try:
-        new.execute("UPDATE parts SET b = 'early' WHERE k = 1")
-    except Failed as error:
-        if f"upgrade and start {old}" not in str(error):
-            raise
-    else:
-        raise Failed(f"{new} has accepted a write that {old} cannot store")
+    for first, second in (old, new), (new, old):
+        increment = f"UPDATE counts USING REQUEST '{uuid.uuid4()}' SET value = value + 1 WHERE key = 'retried'"
+        first.execute(increment)
+        second.execute(increment)
+    if (total := new.dunlin("get", "retried", "--table", "counts").strip()) != "2":
+        raise Failed(f"two increments that were retried add up to {total}")
 
 
 def change_old_rows(node, context, shown):
@@ -124,7 +124,7 @@ def main():
         upgrades = [Step("upgrade", 4, partial(restart, cluster, node, binaries(), workers)) for node in cluster.nodes]
         mixed = [
             Step("operate", 5, partial(operate, cluster, n2, n1)),
-            Step("refuse", 4, partial(refuse_partial_write, n2, n1, shown)),
+            Step("retry", 4, partial(retry_across_releases, n2, n1, shown)),
             Step("join", 6, partial(join, cluster, workers)),
             Step("downgrade", 4, partial(downgrade, cluster, n1, n2)),
         ]

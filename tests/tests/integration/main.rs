@@ -26,6 +26,7 @@ mod page;
 mod proxies;
 mod pytest_fixture;
 mod restart;
+mod retries;
 mod secrets;
 mod sloppy_quorums;
 mod traces;

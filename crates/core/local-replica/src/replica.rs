@@ -360,6 +360,11 @@ impl ReplicaStore for StoreHandle {
         })
     }
 
+    fn log_note(&self, note: &[u8], durability: Durability) -> Result<DurabilityFuture, StoreError> {
+        let _admitted = self.queue.admit_write()?;
+        Ok(self.core.wait(self.core.engine.log_note(note)?, durability, &self.queue))
+    }
+
     fn sync(&self) -> StoreFuture<()> {
         self.run(Box::new(|engine| engine.commit_after_writes().map(drop)))
     }

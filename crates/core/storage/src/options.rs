@@ -25,6 +25,8 @@ pub struct EngineOptions {
     /// Maximum number of spare segments kept for reuse. Overwriting existing blocks syncs faster than
     /// extending a file.
     pub log_spares_max: usize,
+    /// Approximate size of the latest [notes](crate::Engine::log_note) that are kept, in bytes.
+    pub notes_bytes_max: u64,
     /// Maximum total size of the [`crate::archive`] chunks awaiting upload, in bytes; 0 disables archiving.
     pub archive_bytes_max: u64,
     /// Size at which a table's memtable is flushed, in bytes.
@@ -67,6 +69,7 @@ impl Default for EngineOptions {
             log_buffer_bytes: 128 << 20,
             log_block_bytes: 4096,
             log_spares_max: 2,
+            notes_bytes_max: 92 << 20,
             archive_bytes_max: 0,
             memtable_bytes: 64 << 20,
             memtables_bytes_max: 512 << 20,
@@ -95,6 +98,7 @@ impl EngineOptions {
             log_bytes_max: 512 << 10,
             log_block_bytes: 512,
             log_spares_max: 1,
+            notes_bytes_max: 1 << 20,
             memtable_bytes: 64 << 10,
             memtables_bytes_max: 4 << 20,
             block_bytes: 1024,

@@ -142,6 +142,14 @@ impl Actor {
         self.masked(*b"a logged batch..")
     }
 
+    /// Returns the version vector actor for the writes whose request ids this node has claimed. It stores those only after
+    /// another replica has, and changes to the next `epoch` if it cannot tell whether one has.
+    pub fn claim_actor(self, epoch: u32) -> Actor {
+        let mut masks = [0; 16];
+        masks[..4].copy_from_slice(&epoch.to_le_bytes());
+        self.masked(*b"a claimed write.").masked(masks)
+    }
+
     /// Derives another actor. The masks determine stored actor ids and must not change.
     fn masked(self, masks: [u8; 16]) -> Actor {
         let mut host = self.host;

@@ -336,7 +336,6 @@ impl Node {
     fn final_save(&self) -> impl FnOnce() + Send + use<> {
         let archiver = self.archiver();
         let ranges = self.ranges.clone();
-        let coordinator = self.coordinator().clone();
         let fs = self.fs.clone();
         let identity = self.identity.clone();
 
@@ -350,9 +349,6 @@ impl Node {
                     "failed to save repair times: after the restart, tombstones are kept until their ranges \
                      have been repaired again"
                 );
-            }
-            if let Err(error) = startup::save_request_ids(&*fs, &coordinator) {
-                tracing::warn!(%error, "failed to save request ids: a write retried after the restart may be applied twice");
             }
 
             // The clean flag is written last. After a loss or a cleanup, the next start counts as a crash recovery.

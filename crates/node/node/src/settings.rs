@@ -52,6 +52,8 @@ pub fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
             log_segment_bytes: config.storage.log_segment_size.0,
             log_bytes_max: config.storage.log_size_max.0,
             log_buffer_bytes: shares.log_buffer.to_usize(),
+            // The notes of a write take up to twice the memory of its request id.
+            notes_bytes_max: 2 * shares.request_ids.0,
             archive_bytes_max,
             memtable_bytes: shares.memtable.0,
             memtables_bytes_max: shares.memtables.0,

@@ -465,9 +465,7 @@ fn write_id(request: &PutRequest, write: &WriteOperation) -> Option<u64> {
             let mut elements = change.kind.elements().iter();
             let assigns =
                 elements.any(|one| one.column == list.column && one.operation == ElementOperation::Clear);
-            if let Some(stamp) =
-                write.stamp.filter(|stamp| stamp.micros == timestamp && !assigns)
-            {
+            if let Some(stamp) = write.stamp.filter(|stamp| stamp.micros == timestamp && !assigns) {
                 hasher.update(&stamp.client.to_le_bytes());
             }
         }

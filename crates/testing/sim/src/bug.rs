@@ -289,6 +289,16 @@ bugs! {
     DeletionDotInVector => 20,
     /// The deletion of a counter is a tombstone without offsets.
     OffsetsOmitted => 20,
+    /// A replica that does not respond to a claim counts as having granted it.
+    SilenceGrantsClaim => 20,
+    /// A replica grants a claim although it has granted another.
+    HeldClaimIgnored => 20,
+    /// A coordinator stores a write with a request id although no other replica has accepted its offer.
+    StoredBeforeAccepted => 20,
+    /// A retry takes the place of an attempt without revoking it.
+    TakenOverUnrevoked => 20,
+    /// A node forgets its request ids in a crash.
+    RequestIdsNotLogged => 20,
     /// A replica does not report to watchers the records that it got by repair or streaming.
     RepairUnreported => 22,
     /// A replica reports no changes to the watchers of a table that was loaded.

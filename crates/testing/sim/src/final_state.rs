@@ -9,10 +9,12 @@ use crate::workload::{
     Workload, batch_rows, stored_values,
 };
 use dunlin_check::oracle::{Rule, Violation};
+use dunlin_repair::RepairScope;
 use dunlin_types::consistency::majority;
 use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{Key, TableDef};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Time limit, after all faults have ended, for the cluster to become healthy and its replicas to converge.
 pub const HEAL_WITHIN: Nanos = 180 * SECOND;
@@ -28,6 +30,27 @@ pub struct ConvergedTable {
     pub records: ConvergedRecords,
 }
 
+/// Repairs every node if the outcome of an offer has stayed unknown. Such a write may be on one replica, and has no hints
+/// because a retry may have taken its place.
+fn repair_unknown_offers(cluster: &Arc<SimCluster>) {
+    if !cluster.world.trace().coverage().contains_key("offer_unknown") {
+        return;
+    }
+    for machine in 0..cluster.len() {
+        let Some(running) = cluster.running(machine) else { continue };
+        let repairer = running.node.repairer.clone();
+        let runtime = running.node.runtime.clone();
+        let repair = async move {
+            // Until the nodes see each other again, and the last offers have ended.
+            for _ in 0..4 {
+                runtime.sleep(Duration::from_secs(10)).await;
+                drop(repairer.run_once(&RepairScope::default(), &|_| {}).await);
+            }
+        };
+        cluster.world.spawn(cluster.host(machine), "repair", Box::pin(repair));
+    }
+}
+
 impl ConvergedTable {
     /// Waits until the replicas of a table of the workload's keyspace have converged.
     ///
@@ -35,6 +58,9 @@ impl ConvergedTable {
     ///
     /// Returns a violation if that takes longer than [`HEAL_WITHIN`].
     pub async fn wait_for(cluster: &Arc<SimCluster>, table: &str) -> Result<ConvergedTable, Violation> {
+        if cluster.options.hints_only {
+            repair_unknown_offers(cluster);
+        }
         let records = cluster.wait_until_converged(HEAL_WITHIN, (KEYSPACE, table)).await.map_err(|why| {
             let hints_only = cluster.options.hints_only && why.rule == Rule::DIVERGENCE;
             let rule = if hints_only { Rule::HINT_UNACCOUNTED } else { why.rule };

@@ -65,7 +65,6 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("compaction deferred", DISK),
     ("cannot bootstrap the cluster", DISK),
     ("failed to save repair times", DISK),
-    ("failed to save request ids", DISK),
     ("failed to save the Merkle trees", DISK),
     ("this node's data was restored", &["restore", "rollback", "rollback-part", "flip-log"]),
     // A hint may be delivered long after the faults have ended.

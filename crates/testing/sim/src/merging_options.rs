@@ -37,8 +37,7 @@ impl SimOptions {
     /// Adds both tables, and changes nothing else. A sloppy keyspace gets no counters.
     #[must_use]
     pub fn with_merging(self) -> SimOptions {
-        let merging =
-            SimMerging { has_documents: true, has_counts: !self.sloppy, is_alone: false, is_calm: false };
+        let merging = SimMerging { has_documents: true, has_counts: !self.sloppy, is_alone: false };
         SimOptions { merging: Some(merging), ..self }
     }
 
@@ -58,7 +57,7 @@ impl SimOptions {
 
         let variant = if self.planted.is_some() { u64::MAX } else { rng.below(100) };
         let is_calm = matches!(variant, 10..15);
-        let tables = SimMerging { has_documents: true, has_counts: true, is_alone: true, is_calm };
+        let tables = SimMerging { has_documents: true, has_counts: true, is_alone: true };
         match variant {
             0 => {
                 return SimOptions {

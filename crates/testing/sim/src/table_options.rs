@@ -94,8 +94,6 @@ pub struct SimMerging {
     pub has_counts: bool,
     /// Whether the run has no other table, not even the default ones, whose repair would be much of its cost.
     pub is_alone: bool,
-    /// Whether only writes to replicas fail, so that every lookup of a request id meets its level.
-    pub is_calm: bool,
 }
 
 /// A `siblings` table whose every cell is checked, and which has clients of its own.

@@ -54,6 +54,7 @@ pub struct RecordingNetwork {
     world: Arc<SimWorld>,
     network: Arc<Network>,
     nodes: Mutex<BTreeMap<SocketAddr, (MachineId, LinkState)>>,
+    rule: Mutex<Box<dyn Fn(SocketAddr, &Envelope) -> Option<LinkState> + Send>>,
 }
 
 impl RecordingNetwork {
@@ -65,14 +66,16 @@ impl RecordingNetwork {
             world: world.clone(),
             network: Network::new(world.clone(), NetworkConditions::constant(delay)),
             nodes: Mutex::default(),
+            rule: Mutex::new(Box::new(|_, _| None)),
         });
         let recorder = Arc::downgrade(&net);
         net.network.intercept(move |to, request| {
             let Some(net) = recorder.upgrade() else { return LinkState::Unreachable };
+            let envelope = Envelope::decode(&request.body).expect("nodes send valid requests");
             let link = net.nodes.lock().get(&to).map_or(LinkState::Unreachable, |(_, link)| *link);
+            let link = (net.rule.lock())(to, &envelope).unwrap_or(link);
             if link != LinkState::Unreachable {
                 net.bytes.fetch_add(request.body.len() as u64, Ordering::Relaxed);
-                let envelope = Envelope::decode(&request.body).expect("nodes send valid requests");
                 net.calls.lock().expect("no test has panicked").push((to, envelope));
             }
             link
@@ -83,6 +86,12 @@ impl RecordingNetwork {
     /// Sets what happens to further calls to the node at `to`.
     pub fn set(&self, to: SocketAddr, link: LinkState) {
         self.nodes.lock().get_mut(&to).expect("a node has this address").1 = link;
+    }
+
+    /// Sets a rule that decides what happens to further calls, by their receivers and requests. If it returns `None`, the
+    /// state of the link applies.
+    pub fn set_rule(&self, rule: impl Fn(SocketAddr, &Envelope) -> Option<LinkState> + Send + 'static) {
+        *self.rule.lock() = Box::new(rule);
     }
 
     /// Returns the machine of the node at `address`.

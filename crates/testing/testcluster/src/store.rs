@@ -47,7 +47,7 @@ pub struct StoreFaults {
     pub full: AtomicBool,
     /// Makes writes fail as overloaded.
     pub overloaded: AtomicBool,
-    /// Makes read-modify-write updates fail after the caller's update function has already run.
+    /// Makes writes fail as overloaded, but only after the caller has assigned their versions.
     pub fails_late: AtomicBool,
     /// Makes updates of records that are not pinned fail, and `written_since` wait for the disk.
     pub cold: AtomicBool,
@@ -437,6 +437,9 @@ impl ReplicaStore for FaultyStore {
         if let Err(error) = self.writable() {
             return DurabilityFuture::ready(Err(error));
         }
+        if self.fails_late.load(SeqCst) {
+            return DurabilityFuture::ready(Err(StoreError::Overloaded));
+        }
         let durable = self.finish_write(self.with(at.table).merge(at, record, durability), durability);
         let event = self.after_merge.lock().take();
         DurabilityFuture::new(async move {
@@ -466,6 +469,10 @@ impl ReplicaStore for FaultyStore {
         let mut faulty =
             |inner: &mut dyn TokenRecords| work(&mut FaultyTokenRecords { store: self, inner, token });
         Ok(self.finish_write(self.inner.with_token(token, &mut faulty, durability)?, durability))
+    }
+
+    fn log_note(&self, note: &[u8], durability: Durability) -> Result<DurabilityFuture, StoreError> {
+        Ok(self.finish_write(self.inner.log_note(note, durability)?, durability))
     }
 
     fn sync(&self) -> StoreFuture<()> {

@@ -3,6 +3,7 @@
 //! Every request is wrapped in an [`Envelope`] that names the sender's layouts, so that a replica with newer
 //! information can reject it. The deadline is carried by the transport call.
 
+pub mod claim;
 pub mod hints;
 pub mod paxos;
 mod paxos_codec;
@@ -44,9 +45,11 @@ use std::sync::Arc;
 
 /// Revision of the internode protocol, including membership messages. Released messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
-pub const REVISION: u32 = 2;
+pub const REVISION: u32 = 3;
 /// Revision of the previous release. Nodes below it are rejected.
 pub const REVISION_MIN: u32 = 2;
+/// First revision in which a write [claims](claim) its request id.
+pub const CLAIM_REVISION: u32 = 3;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
 /// It is sent in the form of [`Envelope::encode`]; `Deserialize` serves only to build samples.
@@ -114,6 +117,10 @@ pub enum ReplicaRequest {
     ReadHints(Box<hints::HintReadRequest>),
     /// Asks an owner for its purge horizon at a token.
     PurgeHorizon(TableId, Token),
+    /// Looks up a request id, and grants or revokes a claim of it. Idempotent.
+    Claim(Box<claim::ClaimRequest>),
+    /// Merges a record whose coordinator has not stored it, unless that attempt is revoked. Idempotent.
+    Offer(Arc<claim::Offer>),
 }
 
 /// Request to read one key or one slice from a replica.
@@ -230,6 +237,10 @@ pub enum ReplicaResponse {
     Reset(Result<reset::ResetStatus, String>),
     /// Response to `PurgeHorizon`.
     PurgeHorizon(Micros),
+    /// Response to `Claim`.
+    Claim(claim::ClaimReply),
+    /// Response to `Offer`.
+    Offer(claim::OfferReply),
 }
 
 #[cfg(test)]

@@ -70,6 +70,8 @@ impl ReplicaRequest {
                 (name, Write, One(merge.at.table), Some(Lane::Request))
             }
             Self::LookupRequestId(_) => ("request id lookup", Plain, NoTable, None),
+            Self::Claim(_) => ("request id claim", Write, NoTable, None),
+            Self::Offer(offer) => ("write", Write, One(offer.merge.at.table), None),
             Self::Relay(_) => ("relayed write", Plain, NoTable, None),
             Self::BatchLog(BatchLogRequest::Store(batch)) => {
                 ("batch log", Write, OfHints(&batch.writes), None)

@@ -248,6 +248,14 @@ pub trait ReplicaStore: Send + Sync {
         durability: Durability,
     ) -> Result<DurabilityFuture, StoreError>;
 
+    /// Appends a [note](dunlin_storage::Engine::log_note) to the commit log, and returns the wait for its durability. May be
+    /// called under a token's mutex.
+    ///
+    /// # Errors
+    ///
+    /// Fails, and logs nothing, if the store accepts no writes or is overloaded.
+    fn log_note(&self, note: &[u8], durability: Durability) -> Result<DurabilityFuture, StoreError>;
+
     /// Waits until all writes applied before the call are durable, including buffered ones. It also waits
     /// for writes that have called [`WriteObserver::before_write`] to call [`WriteObserver::after_write`], so
     /// that a repair does not count while a tombstone that it missed has yet to lower its time.

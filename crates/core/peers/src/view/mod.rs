@@ -37,9 +37,7 @@ use dunlin_ranges::purge::OwnedVnode;
 use dunlin_ring::{Fence, Layout, LayoutStamp, MissedTransfers};
 use dunlin_types::consistency::majority;
 use dunlin_types::schema::Schema;
-use dunlin_types::{
-    Consistency, HostId, NotReadyReason, TableDef, TableId, Token, TokenRange,
-};
+use dunlin_types::{Consistency, HostId, NotReadyReason, TableId, Token, TokenRange};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

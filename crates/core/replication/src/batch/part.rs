@@ -7,6 +7,7 @@ use crate::batch_log::OpenBatch;
 use crate::coordinator::{Coordinator, GetRequest, PutRequest, WriteTime};
 use crate::quorum::errors::{below_floor, not_applied};
 use crate::quorum::target::RequestTarget;
+use crate::write::dedup::claim::{Admission, Attempt, FirstCopy, IdentifiedWrite};
 use crate::write::latest::LocalTimestamp;
 use crate::write::range_delete::RangeReader;
 use crate::write::read_before_write::ROWS_IN_PARALLEL;
@@ -16,8 +17,9 @@ use dunlin_peers::message::rows::{PerRow, RowWrite};
 use dunlin_peers::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
 use dunlin_peers::store::floor::AddedElements;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_SIBLING_ROWS_MAX};
+use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{ClusterError, ErrorCode, Hlc, Key, Micros, MonoTime, Record};
+use dunlin_types::{ClusterError, Durability, ErrorCode, Hlc, Key, Micros, MonoTime, Record};
 use futures::future::try_join_all;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -50,8 +52,10 @@ pub(crate) struct BatchPart<'a> {
     pub latest: Option<Hlc>,
     /// Whether the local replica has yet to compare its timestamp (invariant V12).
     pub compares_locally: bool,
+    /// This attempt, if it has claimed the request id.
+    pub attempt: Option<Box<Attempt>>,
     /// First attempt of the write, if this is a retry.
-    known: Option<KnownWrite>,
+    known: Option<Box<KnownWrite>>,
     siblings: Option<(SiblingWrite, Vec<PriorRow<'static>>)>,
 }
 
@@ -110,11 +114,27 @@ impl Coordinator {
             self.check_floors(batch, request, &key).await?;
         }
 
-        let known = match request.request_id {
-            Some(id) => self.find_duplicate(&target, &key, &members, id, deadline).await?,
-            None => None,
-        };
-        Ok(Some(BatchPart { index, request, key, target, latest, compares_locally, known, siblings }))
+        let mut admission = Admission::Unclaimed;
+        if let Some(id) = request.request_id {
+            let is_versioned = siblings.is_some() || request.needs_timestamp();
+            let first_copy = if is_versioned { FirstCopy::BatchLog } else { FirstCopy::Anywhere };
+            let (rows, durability) = (&members[..], Durability::Synced);
+            let write =
+                IdentifiedWrite { target: &target, key: &key, rows, id, durability, first_copy, restarts: 0 };
+            admission = boxed(self.admit_attempt(write, (deadline, deadline))).await?;
+        }
+        let (known, attempt) = admission.into_parts();
+        Ok(Some(BatchPart {
+            index,
+            request,
+            key,
+            target,
+            latest,
+            compares_locally,
+            attempt,
+            known,
+            siblings,
+        }))
     }
 
     /// Fails if replicas would reject an element of the request. Once the batch is logged, that would split it.
@@ -209,7 +229,7 @@ impl Coordinator {
     ) -> Result<VersionedWrite, Box<ClusterError>> {
         let versioner = Versioner::new(&self.core, &part.target.table.def);
         match (&part.known, &part.siblings) {
-            (Some(known), _) => Ok(versioner.repeat(part.request, known.clone(), batch.time.wall)),
+            (Some(known), _) => Ok(versioner.repeat(part.request, KnownWrite::clone(known), batch.time.wall)),
             (None, None) => Ok(versioner.timestamp(part.request, batch.time)),
             (None, Some((write, rows))) => {
                 let priors =

@@ -90,7 +90,20 @@ impl Coordinator {
 
         let mut time = batch.time;
         let mut dropped = None;
-        let later = self.log_and_send(batch, &parts, end, &mut dropped).await?;
+        let attempts: Vec<_> = parts.iter_mut().filter_map(|part| part.attempt.take()).collect();
+        let sent = if attempts.iter().all(|attempt| attempt.begin_offer()) {
+            self.log_and_send(batch, &parts, end, &mut dropped).await
+        } else {
+            let message =
+                "another attempt of this batch has taken over: retry later with the same request id";
+            Err(BatchError::at(None)(overloaded(message, first.consistency, RETRY_AFTER_MS)))
+        };
+        if sent.as_ref().is_err_and(|failed| failed.error.applied == Some(WriteApplied::No)) {
+            for attempt in &attempts {
+                attempt.record_refused();
+            }
+        }
+        let later = sent?;
         let mut fallbacks = fallbacks_of(&parts);
         if let Some(later) = later.filter(|later| *later >= time.written) {
             // As for a single write, one repetition with a later timestamp supersedes every acknowledged write.

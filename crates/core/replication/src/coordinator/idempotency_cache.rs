@@ -1,18 +1,17 @@
-//! Idempotency cache: request ids of recent writes, so that a client's retry is not applied as a second
-//! write.
+//! Idempotency cache: the [state](super::request_state) of recent writes by their request ids, so that a client's retry
+//! is not applied as a second write.
 
+use super::request_state::{CachedId, RequestEvent, RequestState};
 use super::{Mutex, MutexGuard};
-use dunlin_peers::message::{FingerprintedId, IdempotentWrite, RequestId, WriteFingerprint, WriteMark};
+use dunlin_peers::message::{FingerprintedId, RequestId, WriteFingerprint, WriteMark};
 use dunlin_types::codec::{DecodeError, stable};
 use dunlin_types::striped::Padded;
 use dunlin_types::{Hlc, Key, TableId};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Bounded FIFO cache of the request ids of writes stored on this node, whether coordinated here or received
-/// from other coordinators. It is held in memory and persisted only across a clean shutdown
-/// ([`IdempotencyCache::encode`]). All workers share it, so it is divided by request id into stripes, each with
-/// its own lock and an equal part of the capacity.
+/// Bounded FIFO cache of the request ids of writes that this node has coordinated, voted on or stored. All workers share
+/// it, so it is divided by request id into stripes, each with its own lock and an equal part of the capacity.
 #[derive(Debug)]
 pub struct IdempotencyCache {
     /// Maximum number of ids in each stripe.
@@ -24,84 +23,64 @@ pub struct IdempotencyCache {
 /// about equally far back.
 pub(crate) const STRIPE_IDS_MIN: usize = 4096;
 
-/// Hash of a table id and key. Keys can be long and the cache holds many, so only the hash is stored.
-type TableKeyHash = [u8; 16];
-
-fn hash_table_key(table: TableId, key: &Key) -> TableKeyHash {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&table.0.to_le_bytes());
-    hasher.update(key.as_bytes());
-    let hash = hasher.finalize();
-    hash.as_bytes()[..16].try_into().expect("a BLAKE3 hash has 32 bytes")
+/// Name of a write in the cache. The writes of one statement to several keys share a client's id, and so do equal
+/// writes of several drivers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct WriteName {
+    client_id: u64,
+    /// Start of the BLAKE3 hash of the table id and the key. Keys can be long, and the cache holds many.
+    key_hash: [u8; 8],
+    fingerprint: WriteFingerprint,
 }
 
-/// Hash of a client's id, the start of a [`TableKeyHash`], and the fingerprint. The writes of one statement to several keys
-/// share an id, and so do equal writes of several drivers.
-type EntryKey = (u64, u64, WriteFingerprint);
+impl WriteName {
+    /// Returns the name of the write of a key with a request id.
+    pub fn new(id: RequestId, table: TableId, key: &Key) -> WriteName {
+        let hash = blake3::Hasher::new().update(&table.0.to_le_bytes()).update(key.as_bytes()).finalize();
+        WriteName::of_hash(id, *hash.as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes"))
+    }
 
-fn first_entry_key(id: FingerprintedId, key_hash: &TableKeyHash) -> EntryKey {
-    let key = u64::from_le_bytes(*key_hash.first_chunk().expect("the hash has 16 bytes"));
-    (id.client_id, key, WriteFingerprint::default())
+    /// Returns the name of another write of the same key.
+    pub fn with_id(self, id: RequestId) -> WriteName {
+        WriteName::of_hash(id, self.key_hash)
+    }
+
+    fn of_hash(id: RequestId, key_hash: [u8; 8]) -> WriteName {
+        let FingerprintedId { client_id, fingerprint } = FingerprintedId::decode(id);
+        WriteName { client_id, key_hash, fingerprint }
+    }
+
+    /// Returns the note that [`IdempotencyCache::replay`] takes for an event of this write.
+    pub fn note(self, event: &RequestEvent) -> Vec<u8> {
+        let id = FingerprintedId { client_id: self.client_id, fingerprint: self.fingerprint }.encode();
+        stable::encode(&(id, self.key_hash, event))
+    }
 }
 
 #[derive(Debug, Default)]
 struct IdempotencyEntries {
-    by_id: BTreeMap<EntryKey, IdempotencyEntry>,
-    order: VecDeque<EntryKey>,
+    by_name: BTreeMap<WriteName, RequestState>,
+    order: VecDeque<WriteName>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+/// A write in the file that data formats 6 and 7 have from a clean shutdown.
+#[derive(Deserialize)]
 struct IdempotencyEntry {
-    key_hash: TableKeyHash,
+    key_hash: [u8; 16],
     mark: WriteMark,
-    /// For a `last_write_wins` write that has not taken effect here: the later timestamp that the replica had
-    /// when the write first arrived.
     superseded_by: Option<Hlc>,
 }
 
-/// What the cache knows about an id and a key.
-pub(crate) enum CachedId {
-    /// The same write was applied with this version.
-    Applied(WriteMark),
-    /// The same `last_write_wins` write has not taken effect here, because of a later timestamp.
-    Superseded,
-    /// Another write was applied with this version.
-    Reused(WriteMark),
-}
-
 impl IdempotencyEntries {
-    /// Returns the writes of a key that have this id, whatever their fingerprints.
-    fn with_id(
-        &self,
-        id: FingerprintedId,
-        key_hash: &TableKeyHash,
-    ) -> impl Iterator<Item = (WriteFingerprint, &IdempotencyEntry)> {
-        let first = first_entry_key(id, key_hash);
-        let entries = self.by_id.range(first..).take_while(move |(at, _)| (at.0, at.1) == (first.0, first.1));
-        entries.map(|(at, entry)| (at.2, entry))
+    /// Returns the writes of a key that have the same client's id as `name`, whatever their fingerprints.
+    fn with_id(&self, name: WriteName) -> impl Iterator<Item = (&WriteName, &RequestState)> {
+        let entries = self.by_name.range(WriteName { fingerprint: WriteFingerprint::default(), ..name }..);
+        entries.take_while(move |(at, _)| (at.client_id, at.key_hash) == (name.client_id, name.key_hash))
     }
 
-    /// Returns the write of which one with this id is a retry.
-    fn same_write(
-        &self,
-        id: FingerprintedId,
-        key_hash: &TableKeyHash,
-    ) -> Option<(WriteFingerprint, &IdempotencyEntry)> {
-        self.with_id(id, key_hash).find(|(fingerprint, _)| fingerprint.matches(id.fingerprint))
-    }
-
-    /// Adds or replaces an entry, and evicts the oldest if there are more than `max`.
-    fn insert(&mut self, id: FingerprintedId, entry: IdempotencyEntry, max: usize) {
-        let (client_id, key, _) = first_entry_key(id, &entry.key_hash);
-        let key = (client_id, key, id.fingerprint);
-        if self.by_id.insert(key, entry).is_none() {
-            self.order.push_back(key);
-        }
-        if self.order.len() > max
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.by_id.remove(&oldest);
-        }
+    /// Returns the write of which `name` is a retry.
+    fn same_write(&self, name: WriteName) -> Option<(&WriteName, &RequestState)> {
+        self.with_id(name).find(|(other, _)| other.fingerprint.matches(name.fingerprint))
     }
 }
 
@@ -111,87 +90,64 @@ impl IdempotencyCache {
         IdempotencyCache { max: max / stripes, stripes: (0..stripes).map(|_| Padded::default()).collect() }
     }
 
-    fn stripe(&self, id: FingerprintedId) -> MutexGuard<'_, IdempotencyEntries> {
-        self.stripes[(id.client_id >> 32) as usize % self.stripes.len()].lock()
+    fn stripe(&self, name: WriteName) -> MutexGuard<'_, IdempotencyEntries> {
+        self.stripes[(name.client_id >> 32) as usize % self.stripes.len()].lock()
     }
 
-    /// Returns the cached write with this id and these contents for this table and key. An id may be cached although its
-    /// write failed here, so callers must verify that a record covers the write.
-    pub(crate) fn get(&self, id: RequestId, table: TableId, key: &Key) -> Option<IdempotentWrite> {
-        let CachedId::Applied(mark) = self.find(id, table, key)? else { return None };
-        Some(IdempotentWrite { id, mark })
+    /// Returns the version of a write that has taken effect. An id may be cached although its write failed here, so
+    /// callers must verify that a record covers the write.
+    pub(crate) fn get(&self, name: WriteName) -> Option<WriteMark> {
+        if let CachedId::Applied(mark) = self.find(name)? { Some(mark) } else { None }
     }
 
     /// Like [`IdempotencyCache::get`], but also finds a write that has not taken effect, or has other contents.
-    pub(crate) fn find(&self, id: RequestId, table: TableId, key: &Key) -> Option<CachedId> {
-        let id = FingerprintedId::decode(id);
-        // Most ids are new, and their keys need not be hashed.
-        let first = first_entry_key(id, &TableKeyHash::default());
-        self.stripe(id).by_id.range(first..).next().filter(|(at, _)| at.0 == id.client_id)?;
+    pub(crate) fn find(&self, name: WriteName) -> Option<CachedId> {
+        let stripe = self.stripe(name);
+        let reused = |(_, other): (_, &RequestState)| match other.version()? {
+            CachedId::Applied(mark) if !name.fingerprint.is_derived() => Some(CachedId::Reused(mark)),
+            _ => None,
+        };
+        let own = stripe.same_write(name).and_then(|(_, state)| state.version());
+        own.or_else(|| stripe.with_id(name).find_map(reused))
+    }
 
-        let key_hash = hash_table_key(table, key);
-        let stripe = self.stripe(id);
-        if let Some((_, entry)) = stripe.same_write(id, &key_hash) {
-            return Some(entry.superseded_by.map_or(CachedId::Applied(entry.mark), |_| CachedId::Superseded));
+    /// Calls `change` with the state of a write, under the lock of its stripe. A new write evicts the oldest one from
+    /// a full stripe.
+    pub(crate) fn change<T>(&self, name: WriteName, change: impl FnOnce(&mut RequestState) -> T) -> T {
+        let mut stripe = self.stripe(name);
+        let known = stripe.same_write(name).map(|(known, _)| *known);
+        if known.is_none() {
+            if stripe.order.len() >= self.max
+                && let Some(oldest) = stripe.order.pop_front()
+            {
+                stripe.by_name.remove(&oldest);
+            }
+            stripe.order.push_back(name);
         }
-        let (_, other) = stripe.with_id(id, &key_hash).find(|(_, entry)| entry.superseded_by.is_none())?;
-        (!id.fingerprint.is_derived()).then_some(CachedId::Reused(other.mark))
+        change(stripe.by_name.entry(known.unwrap_or(name)).or_default())
     }
 
-    /// Caches the request id of an applied write.
-    pub(crate) fn record(&self, write: IdempotentWrite, table: TableId, key: &Key) {
-        self.record_with_conflict(write, table, key, None);
-    }
-
-    /// Like [`IdempotencyCache::record`], for a `last_write_wins` write that may have lost to an equal or
-    /// later timestamp (`later`) already on this replica. Only the timestamp found by the write's first
-    /// attempt is kept: a value that arrived afterwards is concurrent with the write and may supersede it.
-    pub(crate) fn record_with_conflict(
-        &self,
-        write: IdempotentWrite,
-        table: TableId,
-        key: &Key,
-        later: Option<Hlc>,
-    ) {
-        let key_hash = hash_table_key(table, key);
-        let id = FingerprintedId::decode(write.id);
-        let mut stripe = self.stripe(id);
-        let known = stripe.same_write(id, &key_hash);
-        let first = later.and_then(|by| known.map_or(Some(by), |(_, entry)| entry.superseded_by));
-        let id = FingerprintedId { fingerprint: known.map_or(id.fingerprint, |known| known.0), ..id };
-        let superseded_by = first.filter(|first| matches!(write.mark, WriteMark::Time(at) if at <= *first));
-        let entry = IdempotencyEntry { key_hash, mark: write.mark, superseded_by };
-        stripe.insert(id, entry, self.max);
-    }
-
-    /// Serializes the cache, each stripe oldest first.
+    /// Applies the event in a [note](WriteName::note) of an earlier start.
     ///
-    /// The result must not be restored after a crash: a write that was not fsynced is lost, yet a version
-    /// vector in which its incarnation is closed still covers it.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut entries: Vec<(RequestId, IdempotencyEntry)> = Vec::new();
-        for stripe in &self.stripes {
-            let inner = stripe.lock();
-            entries.extend(inner.order.iter().filter_map(|key| {
-                Some((
-                    FingerprintedId { client_id: key.0, fingerprint: key.2 }.encode(),
-                    *inner.by_id.get(key)?,
-                ))
-            }));
-        }
-        stable::encode(&entries)
+    /// # Errors
+    ///
+    /// Fails if the note is malformed.
+    pub fn replay(&self, note: &[u8]) -> Result<(), DecodeError> {
+        let (id, key_hash, event) = stable::decode(note, "note of a request id")?;
+        self.change(WriteName::of_hash(id, key_hash), |state| state.apply(event));
+        Ok(())
     }
 
-    /// Loads the output of [`IdempotencyCache::encode`].
+    /// Loads the content of `system/requests` (`design/formats.md`).
     ///
     /// # Errors
     ///
     /// Fails without loading anything if the bytes are malformed.
     pub fn decode(&self, bytes: &[u8]) -> Result<(), DecodeError> {
         let entries: Vec<(RequestId, IdempotencyEntry)> = stable::decode(bytes, "request ids")?;
-        for (id, entry) in entries {
-            let id = FingerprintedId::decode(id);
-            self.stripe(id).insert(id, entry, self.max);
+        for (id, IdempotencyEntry { key_hash, mark, superseded_by }) in entries {
+            let name = WriteName::of_hash(id, *key_hash.first_chunk().expect("the hash has 16 bytes"));
+            self.change(name, |state| state.apply(RequestEvent::Stored { mark, later: superseded_by }));
         }
         Ok(())
     }

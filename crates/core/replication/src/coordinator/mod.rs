@@ -7,6 +7,8 @@
 pub mod idempotency_cache;
 #[cfg(test)]
 mod idempotency_cache_tests;
+pub(crate) mod offer_chains;
+pub mod request_state;
 pub mod stragglers;
 pub mod update_queue;
 
@@ -15,6 +17,7 @@ pub mod update_queue;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::coordinator::idempotency_cache::IdempotencyCache;
+use crate::coordinator::offer_chains::OfferChains;
 use crate::coordinator::stragglers::BackgroundCalls;
 use crate::coordinator::update_queue::UpdateQueue;
 use crate::hints::HintStore;
@@ -34,6 +37,7 @@ use dunlin_types::{
 };
 use futures::future::join_all;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 /// Coordinates the client reads, writes and scans of one worker. Cheap to clone.
@@ -43,6 +47,10 @@ pub struct Coordinator {
     pub(crate) hints: Arc<HintStore>,
     /// Request ids of the recent writes on this node.
     pub requests: Arc<IdempotencyCache>,
+    /// Counter of this node's latest attempt to claim a request id.
+    pub(crate) attempts: Arc<AtomicU64>,
+    /// Versions that this node has offered and not yet stored.
+    pub(crate) chains: Arc<OfferChains>,
     /// Updates of this worker that wait for the disk.
     pub updates: Arc<UpdateQueue>,
     /// Calls of this worker that outlive their requests.
@@ -201,13 +209,15 @@ impl Coordinator {
     pub fn new(core: Arc<ReplicationCore>, hints: Arc<HintStore>) -> Coordinator {
         let requests = Arc::new(IdempotencyCache::new(core.node.config.request_ids));
         let background_calls = Arc::new(BackgroundCalls::new(core.clone(), hints.clone()));
-        Coordinator { core, hints, requests, updates: Arc::default(), background_calls }
+        let (attempts, chains) = Default::default();
+        Coordinator { core, hints, requests, attempts, chains, updates: Arc::default(), background_calls }
     }
 
     /// Creates the coordinator of another worker of the same node. It shares the hints
     /// and the request ids, because a retry may come to any worker.
     pub fn for_worker(&self, core: Arc<ReplicationCore>) -> Coordinator {
-        Coordinator { requests: self.requests.clone(), ..Coordinator::new(core, self.hints.clone()) }
+        let background_calls = Arc::new(BackgroundCalls::new(core.clone(), self.hints.clone()));
+        Coordinator { core, updates: Arc::default(), background_calls, ..self.clone() }
     }
 
     /// Returns the runtime, transport, store and settings that all replication components share.

@@ -35,6 +35,11 @@ impl<'a> LayoutRetry<'a> {
         LayoutRetry { core, deadline, schema_synced: false }
     }
 
+    /// Returns the current cluster view, unless the deadline has passed.
+    pub(crate) fn current(&self) -> Option<Arc<View>> {
+        (!self.core.remaining(self.deadline).is_zero()).then(|| self.core.views.load())
+    }
+
     /// Returns whether a replica did not know the table and schemas have not yet been exchanged with it.
     pub(crate) fn needs_schema_sync(&self, reasons: &RetryReasons) -> bool {
         reasons.unknown.is_some() && !self.schema_synced

@@ -4,6 +4,7 @@
 use super::Replica;
 use super::receivers::{ReceivedCall, Receivers, Serving};
 use super::started::StartedRequest;
+use crate::write::dedup::accept::Arrival;
 use crate::write::siblings::CoordinateError;
 use bytes::Bytes;
 use dunlin_peers::load::record_memory::{KeptRecords, UNIT_BYTES};
@@ -124,6 +125,15 @@ impl Dispatcher {
             Request::LookupRequestId(lookup) => {
                 let found = async move { coordinator.lookup_request_id(&lookup, timeout).await };
                 boxed(found.map_ok(Response::Lookup).err_into())
+            }
+            Request::Claim(request) => {
+                let reply = async move { coordinator.vote(&request, timeout).await };
+                boxed(reply.map_ok(Response::Claim).err_into())
+            }
+            Request::Offer(offer) => {
+                let deadline = core.runtime.mono().after(timeout);
+                let reply = async move { coordinator.accept(&offer, Arrival::From(sender), deadline).await };
+                boxed(reply.map_ok(Response::Offer))
             }
             Request::Relay(request) => {
                 let dispatcher = self.clone();

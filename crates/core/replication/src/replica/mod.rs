@@ -12,6 +12,8 @@ pub mod vote;
 use crate::backpressure::{await_turn, delay_max};
 use crate::checks::{admit_merge, check_read, check_write, is_witness};
 use crate::coordinator::Coordinator;
+use crate::coordinator::idempotency_cache::WriteName;
+use crate::coordinator::request_state::RequestEvent;
 use crate::quorum::errors::outcome_of;
 use crate::quorum::stale_layout::UnknownTables;
 use crate::replica::started::{AppliedMerge, AppliedWrite, MergeBatch, StartedRequest};
@@ -308,7 +310,8 @@ impl Replica {
         }
 
         if let Some((write, key)) = merge.idempotent.as_deref() {
-            self.coordinator.requests.record_with_conflict(*write, table, key, superseded_by);
+            let stored = RequestEvent::Stored { mark: write.mark, later: superseded_by };
+            self.coordinator.remember(WriteName::new(write.id, table, key), stored);
         }
         ReplicaResponse::Merged { superseded_by }
     }

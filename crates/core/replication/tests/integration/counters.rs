@@ -16,7 +16,7 @@ use dunlin_types::{
 };
 use std::sync::Arc;
 
-fn cluster() -> RequestTestCluster {
+pub(crate) fn cluster() -> RequestTestCluster {
     let columns = Columns::new([
         ("p", ColumnType::Text, ColumnKind::PartitionKey),
         ("c", ColumnType::Text, ColumnKind::Clustering(SortOrder::Ascending)),
@@ -28,7 +28,7 @@ fn cluster() -> RequestTestCluster {
     cluster
 }
 
-fn add(row: u16, amount: i64) -> Change {
+pub(crate) fn add(row: u16, amount: i64) -> Change {
     let elements = vec![ElementChange { column: 1, operation: counter::increment(amount) }];
     ChangeKind::Write { row: suffix(row), cells: Default::default(), elements }.into()
 }
@@ -62,7 +62,7 @@ fn value_of(record: &Record) -> Option<i64> {
 }
 
 /// Reads the counter of a row at ALL.
-async fn value(cluster: &RequestTestCluster, row: u16) -> Option<i64> {
+pub(crate) async fn value(cluster: &RequestTestCluster, row: u16) -> Option<i64> {
     let read = GetRequest { table: Arc::clone(&cluster.rows), ..cluster.read(&row_key(cluster, row), All) };
     value_of(&cluster.get(0, read).await.unwrap()?)
 }

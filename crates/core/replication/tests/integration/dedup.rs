@@ -1,6 +1,7 @@
 //! Deduplication tests: a write retried with the same request id is applied once, whichever node coordinates
 //! the retry.
 
+use dunlin_peers::message::ReplicaRequest;
 use dunlin_peers::store::ReplicaStore;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_testcluster::{EditWrite, RequestTestCluster, context, insert, key, text_table};
@@ -19,6 +20,15 @@ fn idempotent_write(cluster: &RequestTestCluster, value: &str) -> PutRequest {
     write.change().context = Some(Context::default());
     write.request_id = Some(ID);
     write
+}
+
+/// Lets only node 1 store the writes of node 0, which never learns of that. Until `set_rule` is called again.
+fn store_only_on_node_1(cluster: &RequestTestCluster) {
+    let stores = cluster.nodes[1].address;
+    cluster.net.set_rule(move |to, envelope| {
+        let link = if to == stores { LinkState::ResponseLost } else { LinkState::RequestLost };
+        matches!(envelope.request, ReplicaRequest::Offer(_)).then_some(link)
+    });
 }
 
 fn dots(cluster: &RequestTestCluster) -> u64 {
@@ -57,33 +67,31 @@ fn context_of_a_retry_does_not_cover_a_later_write() {
 fn replica_that_missed_the_write_finds_it_on_other_replicas() {
     let cluster = RequestTestCluster::new(3, 3);
     cluster.sim.run(async {
-        // Only node 0 stores the write.
-        cluster.link(1, LinkState::RequestLost);
-        cluster.link(2, LinkState::RequestLost);
+        store_only_on_node_1(&cluster);
         let failed = cluster.put(0, idempotent_write(&cluster, "a")).await.unwrap_err();
         assert_eq!(failed.applied, Some(WriteApplied::Maybe));
-        cluster.link(1, LinkState::Up);
-        cluster.link(2, LinkState::Up);
+        cluster.net.set_rule(|_, _| None);
         // Another client overwrites the value; the retry arrives later, at another node.
         let seen =
             cluster.get(1, cluster.read(&key("k"), Consistency::All)).await.unwrap().unwrap().context();
         let mut over = cluster.write(&key("k"), "b", Consistency::All);
         over.change().context = Some(seen);
         cluster.put(2, over).await.unwrap();
-        cluster.put(1, idempotent_write(&cluster, "a")).await.unwrap();
+        cluster.put(2, idempotent_write(&cluster, "a")).await.unwrap();
         assert_eq!(cluster.values(2, &key("k"), Consistency::All).await, ["b"]);
         assert_eq!(dots(&cluster), 2);
     });
 }
 
-/// Documented limitation of request ids: deduplication needs a reachable replica that has the first attempt.
+/// Regression: a node that was cut off stored the write alone, and it returned after its retry had been overwritten.
 #[test]
-fn retry_is_applied_again_as_a_sibling_if_the_only_holder_is_unreachable() {
+fn write_whose_lookup_misses_the_level_is_not_applied() {
     let cluster = RequestTestCluster::new(3, 3);
     cluster.sim.run(async {
         cluster.link(1, LinkState::RequestLost);
         cluster.link(2, LinkState::RequestLost);
-        cluster.put(0, idempotent_write(&cluster, "a")).await.unwrap_err();
+        let failed = cluster.put(0, idempotent_write(&cluster, "a")).await.unwrap_err();
+        assert_eq!(failed.applied, Some(WriteApplied::No));
         cluster.link(0, LinkState::RequestLost);
         cluster.link(1, LinkState::Up);
         cluster.link(2, LinkState::Up);
@@ -91,7 +99,7 @@ fn retry_is_applied_again_as_a_sibling_if_the_only_holder_is_unreachable() {
         cluster.put(1, cluster.write(&key("k"), "b", Consistency::Quorum)).await.unwrap();
         assert_eq!(cluster.values(1, &key("k"), Consistency::Quorum).await, ["b"]);
         cluster.link(0, LinkState::Up);
-        assert_eq!(cluster.values(1, &key("k"), Consistency::All).await, ["a", "b"]);
+        assert_eq!(cluster.values(1, &key("k"), Consistency::All).await, ["b"]);
     });
 }
 
@@ -99,11 +107,9 @@ fn retry_is_applied_again_as_a_sibling_if_the_only_holder_is_unreachable() {
 fn retry_replicates_the_write_to_its_consistency_level() {
     let cluster = RequestTestCluster::new(3, 3);
     cluster.sim.run(async {
-        cluster.link(1, LinkState::RequestLost);
-        cluster.link(2, LinkState::RequestLost);
+        store_only_on_node_1(&cluster);
         cluster.put(0, idempotent_write(&cluster, "a")).await.unwrap_err();
-        cluster.link(1, LinkState::Up);
-        cluster.link(2, LinkState::Up);
+        cluster.net.set_rule(|_, _| None);
         cluster.put(1, idempotent_write(&cluster, "a")).await.unwrap();
         let holders = (0..3).filter(|node| cluster.stored_values(*node, &key("k")) == ["a"]).count();
         assert!(holders >= 2, "only {holders} replicas store the write");
@@ -150,11 +156,6 @@ fn retry_supersedes_writes_acknowledged_before_the_first_attempt() {
         let token = cluster.layout.token(&text_table(), &key);
         let mut write = cluster.write(&key, "next", Consistency::Quorum);
         (write.table, write.request_id) = (Arc::clone(&cluster.latest), Some(ID));
-        let sync_ms = |ms| {
-            for at in holders.iter() {
-                cluster.nodes[*at].store.sync_ms.store(ms, Ordering::SeqCst);
-            }
-        };
         cluster.sim.run(async {
             let written = Micros(cluster.wall().0 + 3_600_000_000);
             let value = RecordValue { written, expires: None, data: Some("ahead".into()) };
@@ -171,13 +172,15 @@ fn retry_supersedes_writes_acknowledged_before_the_first_attempt() {
                     .await
                     .unwrap();
             }
-            sync_ms(300);
+            cluster.net.set_rule(|_, envelope| {
+                matches!(envelope.request, ReplicaRequest::Offer(_)).then_some(LinkState::ResponseLost)
+            });
             let short_timeout = PutRequest { timeout: Duration::from_millis(100), ..write.clone() };
             assert_eq!(
                 cluster.put(first, short_timeout).await.unwrap_err().applied,
                 Some(WriteApplied::Maybe)
             );
-            sync_ms(0);
+            cluster.net.set_rule(|_, _| None);
             cluster.pause(1000).await;
             cluster.put(second, write.clone()).await.unwrap();
             let mut read = cluster.read(&key, Consistency::All);
@@ -209,16 +212,16 @@ fn write_rejected_by_the_local_store_is_applied_on_retry() {
         old.table = Arc::clone(&cluster.latest);
         cluster.put(1, old).await.unwrap();
         cluster.nodes[0].store.full.store(true, Ordering::SeqCst);
-        cluster.link(1, LinkState::RequestLost);
-        cluster.link(2, LinkState::RequestLost);
+        cluster.net.set_rule(|_, envelope| {
+            matches!(envelope.request, ReplicaRequest::Offer(_)).then_some(LinkState::RequestLost)
+        });
         let mut write = idempotent_write(&cluster, "new");
         write.table = Arc::clone(&cluster.latest);
         write.change().context = None;
         let failed = cluster.put(0, write.clone()).await.unwrap_err();
         assert_eq!(failed.applied, Some(WriteApplied::Maybe));
         cluster.nodes[0].store.full.store(false, Ordering::SeqCst);
-        cluster.link(1, LinkState::Up);
-        cluster.link(2, LinkState::Up);
+        cluster.net.set_rule(|_, _| None);
         cluster.put(0, write).await.unwrap();
         let mut read = cluster.read(&key("k"), Consistency::All);
         read.table = Arc::clone(&cluster.latest);

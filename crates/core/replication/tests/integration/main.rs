@@ -6,6 +6,7 @@ mod alter;
 mod batch_log;
 mod bookkeeping;
 mod causes;
+mod claims;
 mod cold_records;
 mod counted_hints;
 mod counters;

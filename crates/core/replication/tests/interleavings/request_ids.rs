@@ -2,25 +2,30 @@
 
 #[path = "../../src/coordinator/idempotency_cache.rs"]
 mod idempotency_cache;
+#[path = "../../src/coordinator/request_state.rs"]
+mod request_state;
 
 use crate::TABLE;
-use crate::message::{IdempotentWrite, WriteMark};
+use crate::message::WriteMark;
 use dunlin_testkit::loom_sync::{Mutex, MutexGuard, model, spawn};
 use dunlin_types::{Key, Micros};
-use idempotency_cache::IdempotencyCache;
+use idempotency_cache::{IdempotencyCache, WriteName};
+use request_state::RequestEvent;
 use std::sync::Arc;
 
-const WRITE: IdempotentWrite = IdempotentWrite { id: [1; 16], mark: WriteMark::Time(Micros(10)) };
+const MARK: WriteMark = WriteMark::Time(Micros(10));
 
 /// Otherwise a retry would be applied again, and would overwrite the later value.
 #[test]
 fn write_that_one_attempt_applied_never_counts_as_superseded() {
     model(3, || {
-        let (cache, key) = (Arc::new(IdempotencyCache::new(9)), Key::new("k").unwrap());
-        let (same_cache, same_key) = (cache.clone(), key.clone());
-        let applied = spawn(move || same_cache.record(WRITE, TABLE, &same_key));
-        cache.record_with_conflict(WRITE, TABLE, &key, Some(Micros(50)));
+        let (cache, name) =
+            (Arc::new(IdempotencyCache::new(9)), WriteName::new([1; 16], TABLE, &Key::new("k").unwrap()));
+        let same_cache = cache.clone();
+        let applied =
+            spawn(move || same_cache.change(name, |state| state.apply(RequestEvent::Applied(MARK))));
+        cache.change(name, |state| state.apply(RequestEvent::Stored { mark: MARK, later: Some(Micros(50)) }));
         applied.join().unwrap();
-        assert_eq!(cache.get(WRITE.id, TABLE, &key), Some(WRITE));
+        assert_eq!(cache.get(name), Some(MARK));
     });
 }

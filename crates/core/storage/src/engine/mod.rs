@@ -21,6 +21,7 @@ mod job_runner;
 mod jobs;
 mod manual_compaction;
 mod merged_record;
+mod notes;
 mod output;
 mod partition_head;
 mod read;
@@ -81,6 +82,7 @@ use checkpoints::CheckpointRecovery;
 use dunlin_types::striped::Padded;
 use dunlin_types::{CheckedRecord, Micros, TableId};
 use jobs::BackgroundJobs;
+use notes::Notes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use sample_schedule::Sampler;
 use state::LsmState;
@@ -88,7 +90,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use table::{EngineCounters, INGESTION_MARKER, LsmTable, LsmTableMap};
+use table::{EngineCounters, LsmTable, LsmTableMap, NO_TABLE};
 use token_locks::TokenLocks;
 
 /// Number of mutexes that serialise writes by token.
@@ -104,6 +106,7 @@ pub struct Engine {
     options: EngineOptions,
     log: CommitLog,
     history: LogHistory,
+    notes: Notes,
     archive: Option<ArchiveSpool>,
     tables: ArcSwap<LsmTableMap>,
     token_locks: Arc<TokenLocks>,
@@ -182,7 +185,8 @@ impl Engine {
         for (&id, listed) in catalog.iter().flatten() {
             tables.insert(id, Arc::new(LsmTable::open(&*fs, id, listed, &shared, &chunks)?));
         }
-        let (log, memtable_bytes) = open_log(&fs, &options, &tables, catalog.is_some() && !restored)?;
+        let notes = Notes::open(&*fs, options.notes_bytes_max)?;
+        let (log, memtable_bytes) = open_log(&fs, &options, &tables, &notes, catalog.is_some() && !restored)?;
 
         if catalog.is_none() {
             create_first_catalog(&*fs)?;
@@ -204,6 +208,7 @@ impl Engine {
             options,
             log,
             history: LogHistory::default(),
+            notes,
             archive,
             tables: ArcSwap::from_pointee(tables),
             token_locks: Arc::new(TokenLocks::new(TOKEN_LOCKS)),
@@ -248,7 +253,7 @@ impl Engine {
     /// position if the log still contains it.
     pub fn archive(&self, now: &dyn Fn() -> Micros, metadata: &[u8]) -> Result<(), EngineError> {
         let includes = |id: TableId| {
-            id != INGESTION_MARKER && self.tables.load().get(&id).is_none_or(|table| table.is_backed_up())
+            id != NO_TABLE && self.tables.load().get(&id).is_none_or(|table| table.is_backed_up())
         };
         self.archive.as_ref().map_or(Ok(()), |archive| archive.archive(&self.log, &includes, now, metadata))
     }
@@ -401,6 +406,7 @@ fn open_log(
     fs: &Arc<dyn Fs>,
     options: &EngineOptions,
     tables: &LsmTableMap,
+    notes: &Notes,
     must_exist: bool,
 ) -> Result<(CommitLog, u64), EngineError> {
     if must_exist {
@@ -417,8 +423,10 @@ fn open_log(
         options.observer.as_deref().map(|observer| CheckpointRecovery::begin(&**fs, observer, tables));
     let apply = |logged: &LogRecordRef<'_>| {
         let Some(table) = tables.get(&logged.table) else {
-            // The record marks an ingestion, or its table was dropped later: the catalog is durable before a table
-            // accepts writes.
+            // The record has no table, or that was dropped later: the catalog is durable before a table accepts writes.
+            if logged.table == NO_TABLE {
+                notes.replayed(logged);
+            }
             let what = "the catalog is missing, but the commit log contains records";
             return if must_exist { Ok(()) } else { Err(EngineError::corrupt(manifest::CATALOG, 0, what)) };
         };

@@ -28,8 +28,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Table id of the commit log records that reserve a position for an ingested SSTable. No table has it.
-pub(super) const INGESTION_MARKER: TableId = TableId(0);
+/// Table id of the commit log records that are [notes](super::notes), or reserve a position for an ingested SSTable.
+pub(super) const NO_TABLE: TableId = TableId(0);
 /// Number of consecutive maintenance calls that find no compaction to run and no new data, after which a
 /// table counts as idle.
 const IDLE_ROUNDS: u32 = 50;
@@ -252,7 +252,7 @@ impl LsmTable {
     /// Appends the marker of an ingestion to the log, and returns its position, which follows every cursor of changes.
     pub(super) fn log_ingestion(&self, log: &CommitLog) -> Result<LogPosition, EngineError> {
         let gate = self.gate.write();
-        let position = log.append(INGESTION_MARKER, Token(0), &[0], &[0])?;
+        let position = log.append(NO_TABLE, Token(0), &[0], &[0])?;
         if let Some(recent) = &gate.recent {
             recent.skip_to(position.0);
         }

@@ -7,6 +7,7 @@ mod golden;
 mod ingest;
 mod large_values;
 mod memory;
+mod notes;
 mod partitions;
 mod read_modes;
 mod replaced;

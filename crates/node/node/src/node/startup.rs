@@ -24,7 +24,7 @@ use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::hints::HintStore;
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::state_file::StateFile;
-use dunlin_storage::{Engine, EngineError};
+use dunlin_storage::{Engine, EngineError, file_digests};
 use dunlin_types::{HlcClock, Micros, MonoTime};
 use std::io;
 use std::sync::Arc;
@@ -94,8 +94,8 @@ impl LocalData {
         }
 
         create_dirs(&**fs, "system").map_err(file_error(config, ACCESS_RANGES))?;
-        let replaced_files = find_replaced_files(&**fs, &[TIME_FILE, REQUEST_IDS.path()])
-            .map_err(file_error(config, CHECK_DIGESTS))?;
+        let replaced_files =
+            find_replaced_files(&**fs, &[TIME_FILE]).map_err(file_error(config, CHECK_DIGESTS))?;
         let run = (identity.generation(), runtime.random());
         let runs = RunLog::open(&**fs, run, engine.recovered_end(), identity.was_rolled_back())
             .map_err(file_error(config, ACCESS_RUNS))?;
@@ -200,8 +200,7 @@ impl LocalData {
         Ok(membership)
     }
 
-    /// Builds the main worker's coordinator and the repairer, and loads the request ids that were saved at the last
-    /// shutdown.
+    /// Builds the main worker's coordinator and the repairer, and loads the request ids of earlier starts.
     pub(super) fn open_replication(
         &self,
         parts: &NodeParts,
@@ -232,8 +231,8 @@ impl LocalData {
         }
 
         let coordinator = Coordinator::new(core, hints.clone());
-        if identity.clean_predecessor().is_some() {
-            load_request_ids(&**fs, &coordinator);
+        if let Err(error) = load_request_ids(&**fs, store.engine(), &coordinator) {
+            tracing::warn!(%error, "failed to load saved request ids: writes retried now may be applied twice");
         }
         (coordinator, repairer)
     }
@@ -281,20 +280,24 @@ fn store_error(config: &Config, error: EngineError) -> anyhow::Error {
     anyhow!("cannot open the store in {}: {error}", config.node.data_dir.display())
 }
 
-/// Request ids of recent writes, kept across a clean shutdown so that a retry is not applied twice.
+/// Request ids that release 0.2.0 or an earlier one has saved at a clean shutdown.
 const REQUEST_IDS: StateFile<Vec<u8>> =
-    StateFile::new("system/requests", 1, Vec::clone, |bytes| Ok(bytes.to_vec())).with_digest();
+    StateFile::new("system/requests", 1, Vec::clone, |bytes| Ok(bytes.to_vec()));
 
-/// Loads the ids that deduplicate retried writes, as saved at the last shutdown. Call it only if that
-/// shutdown was clean.
-fn load_request_ids(fs: &dyn Fs, coordinator: &Coordinator) {
-    let decode = |saved: Vec<u8>| coordinator.requests.decode(&saved).map_err(io::Error::other);
-    if let Err(error) = REQUEST_IDS.load(fs).and_then(|saved| saved.map_or(Ok(()), decode)) {
-        tracing::warn!(%error, "failed to load saved request ids: writes retried now may be applied twice");
+/// Loads the ids that deduplicate retried writes. Those in [`REQUEST_IDS`] serve only the start that follows an upgrade.
+fn load_request_ids(fs: &dyn Fs, engine: &Engine, coordinator: &Coordinator) -> Result<()> {
+    let saved = REQUEST_IDS.load(fs);
+    if !matches!(saved, Ok(None)) {
+        fs.remove(REQUEST_IDS.path())?;
+        file_digests::accept(fs, REQUEST_IDS.path())?;
     }
-}
-
-/// Saves the ids that deduplicate retried writes, at shutdown. No write may follow.
-pub(super) fn save_request_ids(fs: &dyn Fs, coordinator: &Coordinator) -> io::Result<()> {
-    REQUEST_IDS.save(fs, &coordinator.requests.encode())
+    let mut result = saved
+        .map_err(anyhow::Error::from)
+        .and_then(|saved| Ok(saved.map_or(Ok(()), |saved| coordinator.requests.decode(&saved))?));
+    engine.read_notes(&mut |note| {
+        if let Err(error) = coordinator.requests.replay(note) {
+            result = Err(error.into());
+        }
+    })?;
+    result
 }

@@ -152,11 +152,10 @@ fn hints_that_a_restore_of_all_owners_discards_are_reported() {
 }
 
 #[test]
-fn older_request_ids_are_reported_and_a_crash_is_not() {
+fn crash_is_not_reported_as_a_replaced_file() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
-        let older = disks[0].fork();
         stop(nodes.pop().expect("the third")).await;
         until("the third is down", || nodes.iter().all(|node| node.view().alive.len() == 2)).await;
         ok(&nodes[0], "INSERT INTO dunlin.kv (key, value) VALUES ('k', 'v')").await;
@@ -168,13 +167,6 @@ fn older_request_ids_are_reported_and_a_crash_is_not() {
         crashed.crash(1);
         let node = start(&hub, &crashed, config(1, 3), 1);
         assert!(node.replaced_files.is_empty() && node.hints.count() > 0);
-        stop(node).await;
-
-        let path = "system/requests";
-        disks[0].restore_path(&older, path).expect("the copy is put back");
-        let node = start(&hub, &disks[0], config(1, 3), 1);
-        assert_eq!(node.replaced_files, [path]);
-        assert!(node.ranges.is_all_trusted(), "the tables are intact without {path}");
         stop(node).await;
     });
 }

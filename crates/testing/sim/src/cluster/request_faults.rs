@@ -46,6 +46,9 @@ impl SimCluster {
             ReplicaRequest::Merge(_) | ReplicaRequest::Relay(_) if paxos.is_none() => {
                 ["replica write delayed", "replica write rejected"]
             }
+            ReplicaRequest::Claim(_) | ReplicaRequest::Offer(_) if paxos.is_none() => {
+                ["claim or offer delayed", "claim or offer rejected"]
+            }
             _ => return None,
         };
         if below(4) == 0 {

@@ -28,8 +28,7 @@ impl SimCluster {
                     view.revision > REVISION_MIN && view.peers.contains_key(&old.node.identity.host())
                 };
                 if self.running_all().iter().any(|other| is_early(other.node.view())) {
-                    let message =
-                        format!("a new revision is in use before n{} is upgraded", machine + 1);
+                    let message = format!("a new revision is in use before n{} is upgraded", machine + 1);
                     self.report_violation(Rule::NODE_HEALTH, message);
                 }
             }

@@ -1,9 +1,10 @@
 //! Planted bugs, which prove that the checkers detect real faults.
 //!
 //! They are injected where the simulator connects to a node: in client requests and responses (`edge`), in
-//! internode messages (`wire`, `partitions`, `paxos`, `places`, `merging`, `watch`, `indexes`, `moving`) and their handling (`handler`,
+//! internode messages (`wire`, `partitions`, `paxos`, `places`, `merging`, `claims`, `watch`, `indexes`, `moving`) and their handling (`handler`,
 //! `updates`), and in the node's configuration and disk (`node`). The production code contains none of them.
 
+mod claims;
 pub mod edge;
 pub(crate) mod handler;
 mod indexes;
@@ -90,7 +91,7 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         _ if places::BUGS.contains(&bug) => {
             SimOptions { sloppy: false, ..under(DIVERGENCE_FAULTS) }.focused_on_places()
         }
-        _ if merging::BUGS.contains(&bug) => merging_options(drawn, bug),
+        _ if merging::BUGS.contains(&bug) || claims::BUGS.contains(&bug) => merging_options(drawn, bug),
         Bug::TimestampIgnored => SimOptions { mode: TableMode::LastWriteWins, ..drawn },
         Bug::NewerWriteIgnored | Bug::SupersededUnreported => SimOptions {
             mode: TableMode::LastWriteWins,
@@ -107,7 +108,7 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
 /// Like [`options`], for the bugs in documents and in counters that need no majority.
 fn merging_options(drawn: SimOptions, bug: Bug) -> SimOptions {
     let has_counts = bug.oracle() == 20;
-    let merging = Some(SimMerging { has_documents: !has_counts, has_counts, is_alone: true, is_calm: false });
+    let merging = Some(SimMerging { has_documents: !has_counts, has_counts, is_alone: true });
     let options = SimOptions { merging, sloppy: false, ..drawn.focused_on_merging() };
     match bug {
         // Only a write brings back the increments that a node has lost.
@@ -121,6 +122,22 @@ fn merging_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             duration: 16 * SECOND,
             ..with_faults(&options, &["hung-disk"])
         },
+        _ if claims::BUGS.contains(&bug) => {
+            let is_crash = bug == Bug::RequestIdsNotLogged;
+            let request_fault_percent = if is_crash { 0 } else { 30 };
+            SimOptions {
+                focus: Some(SimFocus {
+                    request_fault_percent,
+                    withholds_hints: false,
+                    topology_change: None,
+                }),
+                write_levels: vec![(Consistency::Quorum, 1)],
+                replicas: if is_crash { [1, 0] } else { options.replicas },
+                gc_grace_s: LONG_GC_GRACE_S,
+                think_time: 20 * MILLISECOND,
+                ..with_faults(&options, if is_crash { &["kill"] } else { &["isolate", "cut"] })
+            }
+        }
         _ => with_faults(&options, &["isolate", "split"]),
     }
 }

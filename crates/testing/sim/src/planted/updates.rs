@@ -32,7 +32,7 @@ use std::time::Duration;
 /// Time from the read of a record until its update continues.
 const READ_TIME: Duration = Duration::from_millis(30);
 
-/// Wraps the internode handler of a worker if the planted bug affects updates. `runtime` must be a new runtime
+/// Wraps the internode handler of a worker if the planted bug affects its store. `runtime` must be a new runtime
 /// of that worker, because the order of updates is checked for each runtime.
 pub fn wrap(
     bug: Option<Bug>,
@@ -40,7 +40,10 @@ pub fn wrap(
     runtime: SharedRuntime,
     inner: Arc<dyn Handler>,
 ) -> Arc<dyn Handler> {
-    let Some(bug @ (Bug::UpdateKeepsStaleRead | Bug::UpdateSkipsQueue)) = bug else { return inner };
+    let Some(bug @ (Bug::UpdateKeepsStaleRead | Bug::UpdateSkipsQueue | Bug::RequestIdsNotLogged)) = bug
+    else {
+        return inner;
+    };
     let real = &node.workers[worker].coordinator;
     let store = ColdStore {
         inner: real.core().local.store.clone(),
@@ -160,6 +163,13 @@ impl ReplicaStore for ColdStore {
 
     fn snapshot(&self, request: SnapshotRequest) -> StoreFuture<()> {
         self.inner.snapshot(request)
+    }
+
+    fn log_note(&self, note: &[u8], durability: Durability) -> Result<DurabilityFuture, StoreError> {
+        if self.bug == Bug::RequestIdsNotLogged {
+            return Ok(DurabilityFuture::ready(Ok(())));
+        }
+        self.inner.log_note(note, durability)
     }
 
     fn sync(&self) -> StoreFuture<()> {

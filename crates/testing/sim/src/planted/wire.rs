@@ -2,7 +2,7 @@
 //! response is altered.
 
 use super::node::purge_without_handoff;
-use super::{indexes, merging, moving, partitions, paxos, places, watch};
+use super::{claims, indexes, merging, moving, partitions, paxos, places, watch};
 use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
@@ -81,6 +81,7 @@ impl Transport for BuggyTransport {
             let mut envelope =
                 Envelope::decode(&body).expect("a request from a node of this build must decode");
             let fake = polled.fake_response(bug, &envelope.request);
+            let fake = fake.or_else(|| claims::fake_response(bug, &envelope.request));
             if let Some(response) = fake.or_else(|| fake_response(bug, &envelope.request))
                 && !node().is_some_and(|node| paxos::is_exempt(bug, &node, &envelope.request))
             {
@@ -112,6 +113,9 @@ impl Transport for BuggyTransport {
                 ReplicaResponse::decode(&bytes).expect("a response from a node of this build must decode")
             };
             let mut response = send().await.map(decode);
+            if let Some(substitute) = claims::substitute(bug, &envelope.request, response.as_ref().ok()) {
+                response = Ok(substitute);
+            }
             if let Ok(response) = &mut response {
                 let read = paxos::substitute_read(bug, &envelope, response);
                 if let Some(read) = read.or_else(|| watch::substitute_read(bug, &envelope, response)) {

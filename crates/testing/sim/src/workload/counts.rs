@@ -8,16 +8,12 @@ use super::client::SimClient;
 use super::place_change::{PlaceChange, PlacedReply};
 use super::statement::{self, UsingClause};
 use crate::cluster::RunningNode;
-use crate::oracle::places::{Place, PlaceHistory, PlacedLevel, PlacedWrite};
+use crate::oracle::places::{Place, PlaceHistory, PlacedWrite};
 use crate::table_options::PlacedTable::Counts;
-use dunlin_check::oracle::{KeyId, WriteId, WriteOutcome};
-use dunlin_types::Consistency;
-use dunlin_types::time::{MILLISECOND, Nanos};
+use dunlin_check::oracle::{KeyId, WriteId};
 
 /// Number of digits in a counter.
 const INCREMENTS_MAX: usize = 31;
-/// Time from a first attempt within which no deletion of it can be purged. That makes replicas disregard its request id.
-const UNPURGED_WITHIN: Nanos = 900 * MILLISECOND;
 
 /// Returns the ids of the increments of a counter, from the smallest.
 fn increments(history: &PlaceHistory, row: KeyId) -> impl Iterator<Item = WriteId> {
@@ -50,11 +46,10 @@ impl PlacedReply {
     }
 }
 
-/// One attempt of a write that is in the history.
+/// A write that is in the history.
 struct CountAttempt {
     id: WriteId,
     running: RunningNode,
-    level: PlacedLevel,
     text: String,
 }
 
@@ -70,68 +65,18 @@ impl SimClient {
                 futures::future::join_all(writes.into_iter().flatten().map(|write| self.send_count(write)))
                     .await;
             }
-            2 | 3 if may_delete => {
-                let deletion = self.begin_count(row, false, false)?;
-                self.send_count(deletion).await;
-            }
-            4..9 => self.increment_twice(row).await?,
-            _ => {
-                let increment = self.begin_count(row, true, false)?;
-                self.send_count(increment).await;
+            draw => {
+                let (is_increment, has_id) = (draw > 3 || !may_delete, self.rng.chance(0.4));
+                let write = self.begin_count(row, is_increment, has_id)?;
+                if has_id {
+                    self.send_with_retries((Counts, write.id), (write.running, &write.text), may_delete)
+                        .await?;
+                } else {
+                    self.send_count(write).await;
+                }
             }
         }
         Some(())
-    }
-
-    /// Sends an increment with a request id, and again through any node, as if the response were lost.
-    ///
-    /// It must count once if the second attempt is certain to reach a replica that remembers the first.
-    async fn increment_twice(&mut self, row: KeyId) -> Option<()> {
-        let (began, processes) = (self.now(), self.processes());
-        let first = self.begin_count(row, true, true)?;
-        let (id, level, text) = (first.id, first.level.0, first.text.clone());
-        let outcome = self.send_count(first).await;
-
-        let running = self.node()?;
-        let is_calm = self.workload.options.merging.is_some_and(|tables| tables.is_calm);
-        let is_remembered = match outcome {
-            WriteOutcome::Acknowledged(_) => {
-                level == Consistency::All || is_calm && level == Consistency::Quorum
-            }
-            WriteOutcome::NotApplied => true,
-            WriteOutcome::Unknown => false,
-        };
-        // Whether it stays so is known only afterwards.
-        self.workload.placed(Counts).writes[id].repeats_max = 1;
-        if outcome == WriteOutcome::NotApplied {
-            self.workload.placed(Counts).writes[id].outcome = WriteOutcome::Unknown;
-        }
-        let level = (level, self.data_center_of(&running));
-        let retry = CountAttempt { id, running, level, text: statement::with_longest_timeout(&text) };
-        let retried = self.send_count(retry).await;
-
-        let options = &self.workload.options;
-        let is_unchanged = self.processes() == processes
-            && !self.cluster.replicas_may_have_moved()
-            && !options.has_fault("schema")
-            && options.absence.is_none()
-            && (!options.purges_tombstones()
-                || !options.skews_clocks() && self.now() < began + UNPURGED_WITHIN);
-        let write = &mut self.workload.placed(Counts).writes[id];
-        if outcome == WriteOutcome::NotApplied {
-            (write.outcome, write.repeats_max) = (retried, 0);
-        } else if is_remembered && is_unchanged && retried != WriteOutcome::Unknown {
-            write.repeats_max = 0;
-            self.cluster.world.trace_event("count: retry must count once", &[]);
-        } else {
-            self.cluster.world.trace_event("count: retry may count twice", &[]);
-        }
-        Some(())
-    }
-
-    /// Returns a number for each machine that changes whenever it starts a node.
-    fn processes(&self) -> Vec<u32> {
-        (0..self.cluster.len()).map(|machine| self.cluster.next_process(machine)).collect()
     }
 
     /// Adds a write to the history. Returns `None` if the chosen node is down, or the counter has had all its increments.
@@ -158,19 +103,13 @@ impl SimClient {
         history
             .writes
             .push(PlacedWrite { level, ..PlacedWrite::new(row, change.sets, change.changes, self.now()) });
-        Some(CountAttempt { id, running, level, text })
+        Some(CountAttempt { id, running, text })
     }
 
-    /// Sends an attempt and returns its outcome. The history keeps the first acknowledgement, or the rejection of an only
-    /// attempt.
-    async fn send_count(&self, CountAttempt { id, running, level, text }: CountAttempt) -> WriteOutcome {
+    /// Sends a write once, and records its outcome.
+    async fn send_count(&self, CountAttempt { id, running, text }: CountAttempt) {
         let event = if text.starts_with("DELETE") { "count deleted" } else { "count incremented" };
         let outcome = self.send(running, &text, event).await;
-        let write = &mut self.workload.placed(Counts).writes[id];
-        let is_decisive = outcome != WriteOutcome::NotApplied || write.repeats_max == 0;
-        if write.outcome == WriteOutcome::Unknown && is_decisive {
-            (write.outcome, write.level) = (outcome, level);
-        }
-        outcome
+        self.workload.placed(Counts).writes[id].outcome = outcome;
     }
 }

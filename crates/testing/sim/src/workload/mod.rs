@@ -29,6 +29,7 @@ mod ranges;
 mod recreate;
 mod reinsert;
 mod requests;
+mod retries;
 mod rows;
 mod serial;
 mod serial_log;

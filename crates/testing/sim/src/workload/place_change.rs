@@ -120,7 +120,8 @@ impl SimClient {
         Ok((token.to_owned(), seen))
     }
 
-    /// Sends the next write of a table with one of the `tokens`, an empty context or none, and sometimes in a logged batch.
+    /// Sends the next write of a table with one of the `tokens`, an empty context or none, sometimes in a logged batch
+    /// or with retries.
     /// Returns the context of its response.
     pub(super) async fn send_change(
         &mut self,
@@ -139,7 +140,12 @@ impl SimClient {
         let is_renewal = change.changes.is_empty();
         let level = if is_conditional { Consistency::Quorum } else { self.draw_level(table, true) };
 
+        let id = self.workload.placed(table).writes.len();
+        let is_plain = !is_conditional && !is_renewal && ttl_s.is_none();
+        let has_id = is_plain && level != Consistency::One && self.rng.chance(0.3);
+        let request = has_id.then(|| statement::request_id(id));
         let using = UsingClause {
+            request: request.as_deref(),
             context: token.as_ref().map(|(text, _)| &**text),
             ttl_s: ttl_s.or(is_renewal.then_some(0)),
             ..UsingClause::plain(level, self.rng.pick(&SHORT_TIMEOUTS_MS))
@@ -165,12 +171,16 @@ impl SimClient {
             level: (level, self.data_center_of(&running)),
             ..PlacedWrite::new(row, change.sets, change.changes, self.now())
         };
-        let id = self.workload.placed(table).writes.len();
         self.workload.placed(table).writes.push(write.clone());
-        let reply = self.execute(running, &text).await?;
-        let outcome = statement::write_outcome(&reply, self.now());
-        self.workload.placed(table).writes[id].outcome = outcome;
+        let reply = if has_id {
+            self.send_with_retries((table, id), (running, &text), true).await?
+        } else {
+            let reply = self.execute(running, &text).await?;
+            self.workload.placed(table).writes[id].outcome = statement::write_outcome(&reply, self.now());
+            reply
+        };
 
+        let outcome = self.workload.placed(table).writes[id].outcome;
         let WriteOutcome::Acknowledged(at) = outcome else {
             self.count_failure(Some(&reply));
             return None;

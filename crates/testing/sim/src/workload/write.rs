@@ -34,6 +34,8 @@ struct SimWrite {
     /// The client's timestamp, in microseconds.
     timestamp: Option<u64>,
     repeatable: bool,
+    level: Consistency,
+    is_buffered: bool,
 }
 
 impl SimClient {
@@ -179,7 +181,16 @@ impl SimClient {
             None if is_delete => statement::delete(&row, &using),
             None => statement::write(&row, &padded(ids[0], padding), &using, &options),
         };
-        SimWrite { ids, key: range.is_none().then_some(key), text, token, timestamp, repeatable }
+        SimWrite {
+            ids,
+            key: range.is_none().then_some(key),
+            text,
+            token,
+            timestamp,
+            repeatable,
+            level,
+            is_buffered: buffered,
+        }
     }
 
     /// Executes a write. If it has a request id, retries it on random nodes until its outcome is known or the
@@ -189,31 +200,31 @@ impl SimClient {
         let mut node = Some(running);
         let mut text = write.text.clone();
         let mut known = FinalWriteOutcome { outcome: WriteOutcome::NotApplied, center: 0, last: None };
+        let mut retries = self.begin_retries();
+        let is_gentle = self.workload.options.gentle;
         for tried in 1..=tries {
             if let Some(running) = node.take() {
                 known.center = self.data_center_of(&running);
+                retries.levels.push((write.level, known.center));
                 let reply = self.execute(running, &text).await;
                 let now = self.now();
                 let outcome =
                     reply.as_ref().map_or(WriteOutcome::Unknown, |r| statement::write_outcome(r, now));
                 known.last = reply;
-                match outcome {
-                    WriteOutcome::Acknowledged(_) => known.outcome = outcome,
-                    // This attempt was rejected, but an earlier one may have been applied.
-                    WriteOutcome::NotApplied => {}
-                    WriteOutcome::Unknown => known.outcome = outcome,
+                // If this attempt was rejected, an earlier one may still have been applied.
+                if outcome != WriteOutcome::NotApplied {
+                    known.outcome = outcome;
                 }
                 if outcome != WriteOutcome::Unknown {
-                    return known;
+                    break;
                 }
             }
             if tried < tries {
                 self.cluster.world.trace_event("write retried", &[]);
-                let is_gentle = self.workload.options.gentle;
                 let pause =
                     self.rng.between(MILLISECOND, SECOND) + if is_gentle { DELIVERED_WITHIN } else { 0 };
                 self.cluster.world.sleep(pause).await;
-                if !is_gentle || write.timestamp.is_some_and(|at| self.is_beyond_gc_grace(at)) {
+                if write.timestamp.is_some_and(|at| self.is_beyond_gc_grace(at)) {
                     self.allow_reappearance(write);
                 }
                 if is_gentle {
@@ -221,6 +232,13 @@ impl SimClient {
                 }
                 node = self.node();
             }
+        }
+
+        // A retry reads its range again, and a buffered claim does not survive a power loss.
+        let has_promise = write.key.is_some() && !write.is_buffered;
+        if retries.levels.len() > 1 && !is_gentle && !(has_promise && self.takes_effect_once(&retries, true))
+        {
+            self.allow_reappearance(write);
         }
         known
     }

@@ -1,8 +1,8 @@
 //! Scripted tests of partial writes to a `siblings` table.
 
 use crate::script::{Script, options, run};
-use dunlin_peers::message::{REVISION, REVISION_MIN};
 use dunlin_peers::message::hints::Hint;
+use dunlin_peers::message::{REVISION, REVISION_MIN};
 use dunlin_peers::store::ReplicaStore;
 use dunlin_sim::options::SimOptions;
 use dunlin_sim::table_options::SimPlaces;

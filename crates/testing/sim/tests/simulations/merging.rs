@@ -130,8 +130,7 @@ fn documents_and_counters_are_checked_and_deterministic() {
     for report in &reports {
         assert_eq!(report.violations, []);
     }
-    for event in ["document in conflict read", "count read", "count deleted", "count: retry must count once"]
-    {
+    for event in ["document in conflict read", "count read", "count deleted", "retry must count once"] {
         assert!(reports.iter().any(|report| report.coverage.contains_key(event)), "{event}");
     }
     assert_eq!(report(1).hash, reports[0].hash);

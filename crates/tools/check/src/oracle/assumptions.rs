@@ -47,7 +47,8 @@ impl CheckAssumptions {
 
 /// A set of replicas of which only the size is known: the total, and the minimum number in each data centre.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct ReplicaReach {
+pub struct ReplicaReach {
+    /// Number of replicas in all data centres together.
     pub all: usize,
     each: ReplicationFactors,
 }

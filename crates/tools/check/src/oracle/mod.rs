@@ -17,7 +17,7 @@ mod rule;
 #[cfg(any(test, feature = "testing"))]
 mod simulator_rules;
 
-pub use assumptions::{CheckAssumptions, ReplicationFactors};
+pub use assumptions::{CheckAssumptions, ReplicaReach, ReplicationFactors};
 #[cfg(any(test, feature = "testing"))]
 pub use check::check_around;
 pub use check::{FinalValues, check};

@@ -2,13 +2,18 @@
 
 mod nested_ranges;
 
+use super::dedup::claim::{Admission, FirstCopy, IdentifiedWrite};
+use super::dedup::offer::{Setback, offer};
 use super::replicate::WriteFanout;
 use super::replicate::kind::WriteKind;
 use super::version::Versioner;
+use crate::coordinator::idempotency_cache::WriteName;
 use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::quorum::errors::{not_started_error, rejection_error};
+use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use dunlin_peers::core::count;
+use dunlin_peers::message::RequestId;
 use dunlin_peers::store::local::later_write;
 use dunlin_peers::view::hedge::HedgedOperation;
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
@@ -27,6 +32,15 @@ pub(crate) enum LocalTimestamp {
     Unread,
 }
 
+/// A client's write, with the key and the time of its record.
+#[derive(Clone, Copy)]
+struct LatestWrite<'a> {
+    request: &'a PutRequest,
+    key: &'a Key,
+    time: WriteTime,
+    deadline: MonoTime,
+}
+
 impl Coordinator {
     /// Coordinates a `last_write_wins` write on this node, without reading the record first.
     ///
@@ -37,7 +51,7 @@ impl Coordinator {
     pub(crate) async fn put_latest(
         &self,
         request: &PutRequest,
-        mut time: WriteTime,
+        time: WriteTime,
         deadline: MonoTime,
     ) -> Result<PutOutcome, Box<ClusterError>> {
         let core = &self.core;
@@ -49,25 +63,62 @@ impl Coordinator {
         let target = self.client_target(core.views.load(), &request.table, key, level, request.is_strict)?;
         count(&core.stats.writes);
 
-        let mut known = match request.request_id {
-            // At level ANY the write may exist only as a hint, so the cached request id is trusted without
-            // checking a record. A replica must check, because it also caches the ids of failed writes.
-            Some(id)
-                if level == Consistency::Any
-                    && target.replicas.index_of(core.me()).is_none()
-                    && self.requests.get(id, request.table.id, key).is_some() =>
-            {
-                return Ok(PutOutcome::default());
-            }
-            Some(id) => boxed(self.find_duplicate(&target, key, &[], id, deadline)).await?,
-            None => None,
-        };
+        let write = LatestWrite { request, key, time, deadline };
+        match request.request_id {
+            Some(id) => boxed(self.put_latest_once(write, target, id)).await,
+            None => self.send_latest(write, &target, Admission::Unclaimed).await.map_err(Setback::into_error),
+        }
+    }
+
+    /// Like [`Coordinator::put_latest`], for a write with a request id. [`crate::write::dedup`] has the protocol.
+    async fn put_latest_once(
+        &self,
+        write: LatestWrite<'_>,
+        mut target: Arc<RequestTarget>,
+        id: RequestId,
+    ) -> Result<PutOutcome, Box<ClusterError>> {
+        let LatestWrite { request, key, deadline, .. } = write;
+        let PutRequest { ref table, consistency: level, durability, is_strict, .. } = *request;
+        // At level ANY the write may exist only as a hint, so the cached request id is trusted without
+        // checking a record. A replica must check, because it also caches the ids of failed writes.
+        if level == Consistency::Any
+            && target.replicas.index_of(self.core.me()).is_none()
+            && self.requests.get(WriteName::new(id, table.id, key)).is_some()
+        {
+            return Ok(PutOutcome::default());
+        }
+
+        let first_copy = if request.needs_timestamp() { FirstCopy::Acceptor } else { FirstCopy::Anywhere };
+        let mut layout_retry = LayoutRetry::new(&self.core, deadline);
+        let mut restarts = 0;
+        loop {
+            let identified =
+                IdentifiedWrite { target: &target, key, rows: &[], id, durability, first_copy, restarts };
+            let admission = self.admit_attempt(identified, (deadline, deadline)).await?;
+            let view = match self.send_latest(write, &target, admission).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(setback) => setback.next_view(&mut layout_retry, &target.view).await?,
+            };
+            target = self.client_target(view, table, key, level, is_strict)?;
+            restarts += 1;
+        }
+    }
+
+    async fn send_latest(
+        &self,
+        LatestWrite { request, key, mut time, deadline }: LatestWrite<'_>,
+        target: &Arc<RequestTarget>,
+        admission: Admission,
+    ) -> Result<PutOutcome, Setback> {
+        let core = &self.core;
+        let level = request.consistency;
+        let (mut known, mut attempt) = admission.into_parts();
 
         // Invariant V12: only a server's timestamp is compared with the stored ones.
         let adjusts = request.needs_timestamp() && known.is_none();
         let mut local = LocalTimestamp::Earlier;
         if adjusts {
-            local = self.written_locally_since(&target, key, time.written, deadline).await?;
+            local = self.written_locally_since(target, key, time.written, deadline).await?;
         }
         if let LocalTimestamp::Later(later) = local {
             time.written = core.node.clock.tick_after(later, time.wall);
@@ -79,7 +130,7 @@ impl Coordinator {
             // The block drops the decoded record before the write waits for its replicas.
             let mut fanout = {
                 let mut write = match known.take() {
-                    Some(known) => Versioner::new(core, &request.table).repeat(request, known, time.wall),
+                    Some(known) => Versioner::new(core, &request.table).repeat(request, *known, time.wall),
                     None => Versioner::new(core, &request.table).timestamp(request, time),
                 };
                 if request.ranges().next().is_some() {
@@ -90,15 +141,21 @@ impl Coordinator {
                     WriteKind::LastWriteWins { request, write: &write, is_repeated: is_repeated || is_retry };
                 WriteFanout::new(
                     self,
-                    Arc::clone(&target),
+                    Arc::clone(target),
                     (key, RecordBytes::from_record(&write.record)),
                     kind,
                     deadline,
                 )
             };
+            if let Some(attempt) = attempt.take() {
+                if !attempt.begin_offer() {
+                    return Err(Setback::preempted(target));
+                }
+                boxed(offer(&mut fanout, *attempt, None)).await?;
+            }
             fanout.compares_locally = local == LocalTimestamp::Unread && !is_repeated;
             let result = fanout.run().await;
-            fanout.cache_request_id(&target, result.is_ok());
+            fanout.cache_request_id(target, result.is_ok());
             fallbacks = fallbacks.max(fanout.fallbacks());
 
             let Some(later) = result?.filter(|later| adjusts && !is_repeated && *later >= time.written)

@@ -14,7 +14,7 @@ use dunlin_peers::store::DurabilityFuture;
 use dunlin_peers::store::local::later_write;
 use dunlin_peers::view::View;
 use dunlin_types::runtime::{BoxFuture, timeout};
-use dunlin_types::{Hlc, HostId, MonoTime, NotReadyReason, ReplicaOutcome};
+use dunlin_types::{CheckedRecord, Hlc, HostId, MonoTime, NotReadyReason, ReplicaOutcome};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -43,6 +43,9 @@ pub enum PendingWrite {
     Fallback(FallbackCall<Option<Hlc>>),
 }
 
+/// Writes to replicas that have begun before their fanout.
+pub(crate) type StartedWrites = Vec<(HostId, PendingWrite)>;
+
 impl PendingWrite {
     /// Like [`PendingWrite::merge`], but first waits while the local replica delays writes.
     #[inline]
@@ -67,24 +70,32 @@ impl PendingWrite {
     /// read only if it `compares`.
     fn merge(core: &ReplicationCore, request: &MergeRequest, compares: bool) -> PendingWrite {
         match admit_merge(core, request) {
-            Ok(record) => {
-                let floor_needed_before = core.floor_needed_before(request, record.view());
-                // Begun before the merge: afterwards the write would find its own timestamp.
-                let stored = compares.then(|| {
-                    core.local.store.written_since(request.at.borrowed(), record.view().written_min)
-                });
-                let merged = core.local.merge_request(request, &record, floor_needed_before);
-                let Some(stored) = stored else { return PendingWrite::Local(merged) };
-                PendingWrite::Compound(Box::pin(async move {
-                    PendingWrite::Local(merged).await?;
-                    // Never `Overloaded`, which would mean that nothing was applied.
-                    let superseded_by = later_write(stored.await)
-                        .map_err(|_| ReplicaError::Failed(ReplicaOutcome::Failed))?;
-                    Ok(Acknowledgement::Merged { superseded_by })
-                }))
-            }
+            Ok(record) => PendingWrite::merge_admitted(core, request, &record, compares),
             Err(rejection) => PendingWrite::Rejected(Box::new(rejection)),
         }
+    }
+
+    /// Like [`PendingWrite::merge`], for a request that has passed those checks with this `record`.
+    #[inline]
+    pub(crate) fn merge_admitted(
+        core: &ReplicationCore,
+        request: &MergeRequest,
+        record: &CheckedRecord<'_>,
+        compares: bool,
+    ) -> PendingWrite {
+        let floor_needed_before = core.floor_needed_before(request, record.view());
+        // Begun before the merge: afterwards the write would find its own timestamp.
+        let stored = compares
+            .then(|| core.local.store.written_since(request.at.borrowed(), record.view().written_min));
+        let merged = core.local.merge_request(request, record, floor_needed_before);
+        let Some(stored) = stored else { return PendingWrite::Local(merged) };
+        PendingWrite::Compound(Box::pin(async move {
+            PendingWrite::Local(merged).await?;
+            // Never `Overloaded`, which would mean that nothing was applied.
+            let superseded_by =
+                later_write(stored.await).map_err(|_| ReplicaError::Failed(ReplicaOutcome::Failed))?;
+            Ok(Acknowledgement::Merged { superseded_by })
+        }))
     }
 }
 

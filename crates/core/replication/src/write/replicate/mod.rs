@@ -3,15 +3,18 @@
 //! repeated if the layout changes during the write.
 
 pub mod call;
+pub(crate) mod hint_source;
 pub(crate) mod kind;
 pub mod missed;
 
-use super::replicate::call::{Acknowledgement, PendingWrite, store_on_fallback};
+use super::replicate::call::{Acknowledgement, PendingWrite, StartedWrites, store_on_fallback};
+use super::replicate::hint_source::HintSource;
 use super::replicate::kind::{HintPolicy, WriteKind, WriteOptions};
 use super::replicate::missed::MissedReplicas;
 use crate::batch_log::copies::has_enough_copies;
 use crate::coordinator::Coordinator;
-use crate::hints::{HintStore, QueueTarget};
+use crate::coordinator::idempotency_cache::WriteName;
+use crate::coordinator::request_state::RequestEvent;
 use crate::quorum::calls::{CallResult, ReplicaError};
 use crate::quorum::errors::{below_floor, outcome_unknown, row_too_large, with_applied};
 use crate::quorum::failure::FailureCause;
@@ -23,7 +26,7 @@ use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
 use dunlin_peers::core::count;
 use dunlin_peers::mask::Mask;
-use dunlin_peers::message::hints::{Hint, HintOutcome, lowest_timestamp};
+use dunlin_peers::message::hints::{HintOutcome, lowest_timestamp};
 use dunlin_peers::message::{MergeReason, MergeRequest, ReplicaRejection};
 use dunlin_peers::store::DurabilityFuture;
 use dunlin_peers::timers::Timer;
@@ -45,6 +48,8 @@ pub(crate) struct WriteFanout<'a> {
     /// Request sent to the replicas.
     write: MergeRequest,
     options: WriteOptions,
+    /// Calls that an offer has begun.
+    started: StartedWrites,
     /// Whether the local replica must compare its timestamp before it acknowledges (invariant V12). Initially `false`.
     pub compares_locally: bool,
 }
@@ -83,7 +88,15 @@ impl<'a> WriteFanout<'a> {
             reason: options.reason,
             idempotent: options.idempotent,
         };
-        WriteFanout { coordinator, target, deadline, write, options, compares_locally: false }
+        WriteFanout {
+            coordinator,
+            target,
+            deadline,
+            write,
+            options,
+            started: Vec::new(),
+            compares_locally: false,
+        }
     }
 
     /// Caches the request id of a write that was first sent to `target`. A replica can verify a cached id against its
@@ -92,8 +105,19 @@ impl<'a> WriteFanout<'a> {
         if let Some(write) = self.write.idempotent
             && (is_acknowledged || target.replicas.index_of(target.view.me).is_some())
         {
-            self.coordinator.requests.record(write, target.table_id(), &self.write.at.key);
+            let name = WriteName::new(write.id, target.table_id(), &self.write.at.key);
+            self.coordinator.remember(name, RequestEvent::Applied(write.mark));
         }
+    }
+
+    /// Returns the coordinator, the replicas, the request and the deadline.
+    pub fn parts(&self) -> (&'a Coordinator, &Arc<RequestTarget>, &MergeRequest, MonoTime) {
+        (self.coordinator, &self.target, &self.write, self.deadline)
+    }
+
+    /// Takes over a write that a replica has accepted as an offer. Replicas without a `started` call get the record as usual.
+    pub fn continue_from(&mut self, started: StartedWrites) {
+        (self.started, self.options.durable, self.options.maybe_applied) = (started, None, true);
     }
 
     /// Returns the number of fallback replicas to report for a write that has succeeded.
@@ -130,7 +154,8 @@ impl<'a> WriteFanout<'a> {
             let durable = self.options.durable.take();
             // A later round signals nothing, so the batch is replayed under the new layout.
             let copied = self.options.copied.take();
-            let mut round = self.start_round(&acked, durable, now);
+            let started = std::mem::take(&mut self.started);
+            let mut round = self.start_round(&acked, (durable, started), now);
             let is_met = if self.target.is_sloppy && self.options.hints == HintPolicy::Counted {
                 boxed(round.wait_with_fallbacks(self.coordinator, self.hint_source(), self.write.reason))
                     .await
@@ -188,17 +213,23 @@ impl<'a> WriteFanout<'a> {
         Ok(())
     }
 
-    /// Sends the write to all replicas but the `acked` ones. `durable` is the local write, if it has begun.
+    /// Sends the write to all replicas but the `acked` and `started` ones. `durable` is the local write, if it has begun.
     fn start_round(
         &self,
         acked: &[HostId],
-        durable: Option<DurabilityFuture>,
+        (durable, started): (Option<DurabilityFuture>, StartedWrites),
         now: MonoTime,
     ) -> WriteRound<'_> {
         let RequestTarget { view, replicas, .. } = &*self.target;
         let mut fanout = Fanout::new(&self.coordinator.core, &self.target, self.deadline);
         for index in acked.iter().filter_map(|host| replicas.index_of(*host)) {
             fanout.responses.record(index, ReplicaOutcome::Ok);
+        }
+        for (host, write) in started {
+            match replicas.index_of(host) {
+                Some(index) => fanout.add(index, write, now),
+                None => self.coordinator.background_calls.add(Box::pin(async move { drop(write.await) })),
+            }
         }
 
         let unsent = fanout.responses.uncalled();
@@ -224,7 +255,8 @@ impl<'a> WriteFanout<'a> {
         WriteRound { fanout, superseded_by: None, declined: 0, floor: Micros(0), has_fallbacks: false }
     }
 
-    fn hint_source(&self) -> HintSource {
+    /// Returns what the hints of this write are built from.
+    pub fn hint_source(&self) -> HintSource {
         let record = self.options.detached.as_ref().unwrap_or(&self.write.record).clone();
         HintSource {
             target: Arc::clone(&self.target),
@@ -438,28 +470,6 @@ impl CopyCounter {
         {
             // The receiver is gone if another part of the batch has failed.
             let _ = signal.send(());
-        }
-    }
-}
-
-/// Data needed to build a hint for a write.
-struct HintSource {
-    target: Arc<RequestTarget>,
-    key: Key,
-    record: RecordBytes,
-    created: Micros,
-}
-
-impl HintSource {
-    /// Builds the hint. Returns `None` if the record is invalid (another node forwarded a malformed context),
-    /// in which case no replica would accept it either, or if its age is unknown.
-    fn to_hint(&self, hints: &HintStore) -> Option<Hint> {
-        hints.hint_of(self.target.address(self.key.clone()), &self.record, self.created)
-    }
-
-    fn store(&self, hints: &HintStore, target: QueueTarget) {
-        if let Some(hint) = self.to_hint(hints) {
-            hints.add(target, hint);
         }
     }
 }

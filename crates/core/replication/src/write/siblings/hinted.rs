@@ -3,15 +3,18 @@
 use super::read_first::PriorReader;
 use super::update_locally::Version;
 use super::write_context::{context_with, write_context};
+use crate::coordinator::idempotency_cache::WriteName;
+use crate::coordinator::request_state::RequestEvent;
 use crate::coordinator::{Coordinator, WriteTime};
 use crate::quorum::errors::{not_applied, write_error};
 use crate::quorum::target::RequestTarget;
+use crate::write::dedup::lookup::id_lookup;
 use crate::write::replicate::WriteFanout;
 use crate::write::replicate::kind::WriteKind;
 use crate::write::version::{Author, Versioner};
 use dunlin_peers::core::count;
 use dunlin_peers::message::hints::{Hint, HintOutcome};
-use dunlin_peers::message::{IdempotentWrite, KnownWrite, SiblingOutcome, SiblingWrite, WriteMark};
+use dunlin_peers::message::{KnownWrite, SiblingOutcome, SiblingWrite, WriteMark};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, RecordBytes};
 use smallvec::SmallVec;
@@ -49,14 +52,14 @@ impl Coordinator {
         if let Some(id) = request.request_id {
             // A replica also caches the ids of writes that missed their level.
             let is_acknowledged = level == Consistency::Any || target.replicas.index_of(core.me()).is_none();
-            if let Some(write) =
-                self.requests.get(id, request.table, request.key()).filter(|_| is_acknowledged)
-            {
-                return Ok(as_hinted(first_context(write.mark), target.is_sloppy.into()));
+            let name = WriteName::new(id, request.table, request.key());
+            if let Some(mark) = self.requests.get(name).filter(|_| is_acknowledged) {
+                return Ok(as_hinted(first_context(mark), target.is_sloppy.into()));
             }
             // An owner that refuses to coordinate may still know the first attempt.
             if target.is_sloppy && !target.is_silent() {
-                known = self.find_duplicate(target, request.key(), &request.members(), id, deadline).await?;
+                let lookup = id_lookup(target, request.key(), &request.members(), id);
+                known = self.look_up(target, lookup, (deadline, deadline)).await?;
             }
         }
 
@@ -103,7 +106,7 @@ impl Coordinator {
 
         // Cache the request id only after success: a cache hit above is reported as an acknowledged write.
         if let Some(id) = request.request_id {
-            self.requests.record(IdempotentWrite { id, mark }, request.table, key);
+            self.remember(WriteName::new(id, request.table, key), RequestEvent::Applied(mark));
         }
 
         Ok(as_hinted(context, fallbacks))

@@ -7,14 +7,16 @@
 //! 2. `forward` offers the write to each in turn, until one takes it.
 //! 3. `hinted` stores it as hints if none does, where the keyspace or the level allows that.
 //! 4. `on_replica` admits it, runs the steps below, and has [`replicate`](super::replicate) send the record to the others.
-//! 5. `read_first` reads the other replicas, unless the write replaces whole rows with a context.
-//! 6. `update_locally` assigns the dot ([`version`](super::version)) and stores the record, in one step.
-//! 7. `write_context` builds the context that the client gets back.
+//! 5. `once` has a write with a request id claim that id during the next step, and offer its record instead of storing it.
+//! 6. `read_first` reads the other replicas, unless the write replaces whole rows with a context.
+//! 7. `update_locally` assigns the dot ([`version`](super::version)) and stores the record, in one step.
+//! 8. `write_context` builds the context that the client gets back.
 
 mod choose_replica;
 mod forward;
 mod hinted;
 mod on_replica;
+mod once;
 pub(crate) mod read_first;
 mod update_locally;
 mod write_context;

@@ -17,6 +17,7 @@ use dunlin_peers::core::{ReplicationCore, count};
 use dunlin_peers::message::{ReplicaRejection, SiblingOutcome, SiblingWrite, WaitLimit, WriteMark};
 use dunlin_peers::store::Updated;
 use dunlin_peers::trace;
+use dunlin_peers::view::hedge::HedgedOperation;
 use dunlin_ring::Fence;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::runtime::boxed;
@@ -70,25 +71,17 @@ impl Coordinator {
 impl<'a> CoordinatedWrite<'a> {
     /// Coordinates a write to a `siblings` table on one of the key's replicas.
     pub async fn coordinate(mut self) -> Result<SiblingOutcome, CoordinateError> {
-        let CoordinatedWrite { coordinator, request, deadline, .. } = self;
+        let CoordinatedWrite { coordinator, request, .. } = self;
         self.admit()?;
         count(&coordinator.core.stats.writes);
 
-        let known = match request.request_id {
-            Some(id) => {
-                let rows = request.members();
-                boxed(coordinator.find_duplicate(&self.target, request.key(), &rows, id, deadline)).await?
-            }
-            None => None,
+        let (mut fanout, mut context) = if let Some(id) = request.request_id {
+            boxed(self.version_once(id)).await?
+        } else {
+            let observed = Observed::Rows(self.prior_reader().read_rows(request).await?);
+            let (updated, version) = self.update_locally(&observed).await?;
+            self.prepare_fanout(updated, version)
         };
-        // A retry of a known write creates no new version, so it needs no read before the write.
-        let observed = match known {
-            Some(known) => Observed::Duplicate(Box::new(known)),
-            None => Observed::Rows(self.prior_reader().read_rows(request).await?),
-        };
-
-        let (updated, version) = self.update_locally(&observed).await?;
-        let (mut fanout, mut context) = self.into_fanout(updated, version);
         fanout.run().await?;
 
         // The fallback replicas may have met the level without this replica, which can then lose the write in a crash.
@@ -99,24 +92,25 @@ impl<'a> CoordinatedWrite<'a> {
         Ok(SiblingOutcome { context, fallbacks })
     }
 
-    fn prior_reader(&self) -> PriorReader<'_> {
+    pub(super) fn prior_reader(&self) -> PriorReader<'_> {
         let deadline = if self.target.is_sloppy {
             // With less time, the read would turn to fallback replicas while the owners are merely slow.
             self.deadline
         } else {
-            self.wait_until(self.target.counted(), PRIOR_READ_HEDGE_DELAYS)
+            self.wait_until(self.target.counted(), HedgedOperation::Read, PRIOR_READ_HEDGE_DELAYS)
         };
         PriorReader { coordinator: self.coordinator, target: &self.target, deadline }
     }
 
-    /// Returns the [`WriteFanout`] that will send a locally applied write to the other replicas, and the causal
+    /// Returns the [`WriteFanout`] that will send a versioned write to the other replicas, and the causal
     /// context for the client.
-    fn into_fanout(
-        self,
+    #[inline]
+    pub(super) fn prepare_fanout(
+        &self,
         Updated { record, encoded, durable }: Updated,
         version: Version,
     ) -> (WriteFanout<'a>, Context) {
-        let CoordinatedWrite { coordinator, request, deadline, target, .. } = self;
+        let CoordinatedWrite { coordinator, request, deadline, ref target, .. } = *self;
         let table = &*target.table.def;
         let client_context = request
             .rows
@@ -126,12 +120,15 @@ impl<'a> CoordinatedWrite<'a> {
             .unwrap_or_default();
 
         debug_assert!(version.mark().is_in(&record), "invariant V9: the record that is sent has the write");
-        let detached = detached_for_hints(&coordinator.core, request, version, &record, &target);
+        let detached = detached_for_hints(&coordinator.core, request, version, &record, target);
 
         // The fanout awaits the local commit log write together with the remote calls, so that they overlap.
         let durable = trace::local_span("commit log write", || durable);
         let kind = WriteKind::Siblings { request, mark: version.mark(), durable, detached };
-        (WriteFanout::new(coordinator, target, (request.key(), encoded), kind, deadline), client_context)
+        (
+            WriteFanout::new(coordinator, Arc::clone(target), (request.key(), encoded), kind, deadline),
+            client_context,
+        )
     }
 }
 

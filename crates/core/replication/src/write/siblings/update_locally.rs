@@ -7,6 +7,9 @@ use super::read_first::PriorState;
 use super::{CoordinateError, CoordinatedWrite};
 use crate::backpressure::{await_turn, turn_deadline};
 use crate::coordinator::WriteTime;
+use crate::coordinator::idempotency_cache::WriteName;
+use crate::coordinator::offer_chains::ChainPlace;
+use crate::coordinator::request_state::RequestEvent;
 use crate::quorum::errors::{not_applied, not_started_error, overloaded, write_error};
 use crate::quorum::fallback::silence_limit;
 use crate::write::version::{Author, LocalRangeState, Versioner};
@@ -15,17 +18,21 @@ use dunlin_peers::config::RETRY_AFTER_MS;
 use dunlin_peers::core::{ReplicationCore, count};
 use dunlin_peers::levels::is_strong;
 use dunlin_peers::mask::Mask;
+use dunlin_peers::message::claim::AttemptId;
 use dunlin_peers::message::rows::PerRow;
-use dunlin_peers::message::{IdempotentWrite, KnownWrite, ReplicaRejection, WaitLimit, WriteMark};
-use dunlin_peers::store::{ClientWrite, RecordUpdate, StoreError, StoreFuture, Updated};
+use dunlin_peers::message::{IdempotentWrite, KnownWrite, ReplicaRejection, RequestId, WaitLimit, WriteMark};
+use dunlin_peers::store::{
+    ClientWrite, DurabilityFuture, RecordUpdate, StoreError, StoreFuture, TokenRecords, Updated,
+    read_for_update,
+};
 use dunlin_peers::view::hedge::HedgedOperation;
 use dunlin_peers::view::{TableView, View};
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{
-    ClusterError, Consistency, Dot, DotInterval, ErrorCode, Generation, Micros, MonoTime, Record, TableId,
-    Token,
+    ClusterError, Consistency, Dot, DotInterval, ErrorCode, Generation, KeyRef, Micros, MonoTime, Record,
+    RecordBytes, TableId, Token,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,11 +46,13 @@ const WEAK_HEDGE_DELAYS: u32 = 4;
 const DETACH_THRESHOLD_BYTES: usize = 16 << 10;
 
 /// Result of asking the other replicas before a write.
-pub(crate) enum Observed {
+pub(crate) enum Observed<'a> {
     /// A replica recognised the request id: the write is a duplicate.
     Duplicate(Box<KnownWrite>),
     /// The state of each row.
     Rows(PerRow<PriorState>),
+    /// Likewise, for a write that has claimed its request id. Its record goes to its chain, and not to the store.
+    Claimed { rows: &'a [PriorState], write: (AttemptId, RequestId), place: &'a ChainPlace },
 }
 
 /// Version of a write that was applied to the local record.
@@ -67,7 +76,7 @@ impl Version {
 /// One attempt to assign a version to a write, as the store calls it under the token's mutex (invariant V9).
 struct AssignmentAttempt<'a> {
     write: &'a CoordinatedWrite<'a>,
-    observed: &'a Observed,
+    observed: &'a Observed<'a>,
     members: Vec<Bytes>,
     version: Option<Version>,
 }
@@ -76,28 +85,59 @@ impl AssignmentAttempt<'_> {
     /// Returns the version of the write, and the record to merge into the stored record `old`. A duplicate gets no
     /// new dot.
     fn assign(&self, old: Option<Record>) -> Result<(Record, Version), StoreError> {
+        let CoordinatedWrite { coordinator, request, .. } = *self.write;
+        let versioner = Versioner::new(&coordinator.core, &self.write.target.table.def);
+        match *self.observed {
+            Observed::Duplicate(ref known) => {
+                let mut record = known.record.clone();
+                old.inspect(|old| record.merge(old));
+                Ok((record, Version::Duplicate(known.mark)))
+            }
+            Observed::Rows(ref priors) => {
+                // A concurrent attempt of the same write may have been applied since the lookup.
+                if let Some(id) = request.request_id
+                    && let Some(mark) =
+                        coordinator.requests.get(WriteName::new(id, request.table, request.key()))
+                    && let Some(old) = old.as_ref().filter(|old| mark.is_in(old))
+                {
+                    return Ok((old.clone(), Version::Duplicate(mark)));
+                }
+                self.add_sibling(&versioner, priors, old, true)
+            }
+            Observed::Claimed { rows, write: (attempt, id), place } => {
+                let assign = |tail: Option<&Record>| {
+                    let mut old = old;
+                    if let Some(tail) = tail {
+                        old.get_or_insert_with(|| tail.clone()).merge(tail);
+                    }
+                    let versioner = versioner.claimed(place.epoch());
+                    // The record must include the earlier writes of its chain.
+                    let (record, version) = self.add_sibling(&versioner, rows, old, tail.is_none())?;
+                    Ok((record, IdempotentWrite { id, mark: version.mark() }, version))
+                };
+                place.extend(attempt, assign).unwrap_or(Err(StoreError::Overloaded))
+            }
+        }
+    }
+
+    /// Gives the write a new dot. `priors` are the rows on the other replicas, and `old` is this node's record.
+    fn add_sibling(
+        &self,
+        versioner: &Versioner<'_>,
+        priors: &[PriorState],
+        old: Option<Record>,
+        may_detach: bool,
+    ) -> Result<(Record, Version), StoreError> {
         let CoordinatedWrite { coordinator, request, ref target, .. } = *self.write;
         let core = &*coordinator.core;
         let now = WriteTime::of_sibling(core);
-        let detach_threshold_bytes =
-            if core.runtime.buggify("write_alone") { 0 } else { DETACH_THRESHOLD_BYTES };
-
-        let priors = match self.observed {
-            Observed::Rows(priors) => priors,
-            Observed::Duplicate(known) => {
-                let mut record = known.record.clone();
-                old.inspect(|old| record.merge(old));
-                return Ok((record, Version::Duplicate(known.mark)));
-            }
+        let detach_threshold_bytes = if !may_detach {
+            usize::MAX
+        } else if core.runtime.buggify("write_alone") {
+            0
+        } else {
+            DETACH_THRESHOLD_BYTES
         };
-
-        // A concurrent attempt of the same write may have been applied since the lookup.
-        if let Some(known) =
-            request.request_id.and_then(|id| coordinator.requests.get(id, request.table, request.key()))
-            && let Some(old) = old.as_ref().filter(|old| known.mark.is_in(old))
-        {
-            return Ok((old.clone(), Version::Duplicate(known.mark)));
-        }
 
         let sets = request.split(old);
         let mut priors: PerRow<_> = priors.iter().zip(sets).map(|(prior, set)| prior.with(set)).collect();
@@ -107,7 +147,6 @@ impl AssignmentAttempt<'_> {
         }
         let range = &LocalRange { core, table: target.table_id(), token: target.token, wall: now.wall };
         let author = Author::Replica { range, detach_threshold_bytes };
-        let versioner = Versioner::new(core, &target.table.def);
         let previous = versioner.latest_own_dot(&priors);
         let (record, dot) =
             versioner.add_sibling(request, priors, author, now).map_err(StoreError::Rejected)?;
@@ -115,6 +154,26 @@ impl AssignmentAttempt<'_> {
         let skips = dot.actor == previous.actor && previous.counter < dot.counter;
         let first = if skips { previous.counter + 1 } else { dot.counter };
         Ok((record, Version::New(DotInterval { first, ..dot.into() })))
+    }
+
+    /// Like [`ReplicaStore::update`](dunlin_peers::store::ReplicaStore::update), but does not write the record.
+    #[inline(never)]
+    fn assign_unstored(&mut self, at: KeyRef<'_>) -> Result<Updated, StoreError> {
+        let (store, durability) = (&self.write.coordinator.core.local.store, self.write.request.durability);
+        let mut record = None;
+        let mut assign = |records: &mut dyn TokenRecords| {
+            let present = read_for_update(at.key, self, |key| records.get(at.table, key))?;
+            record = Some(self.change(present)?);
+            Ok(())
+        };
+        store.with_token(at.token, &mut assign, durability)?;
+        let record = record
+            .ok_or_else(|| StoreError::Unconfirmed("the store did not call the update function".into()))?;
+        Ok(Updated {
+            encoded: RecordBytes::from_record(&record),
+            record,
+            durable: DurabilityFuture::ready(Ok(())),
+        })
     }
 }
 
@@ -137,8 +196,8 @@ impl RecordUpdate for AssignmentAttempt<'_> {
         assert!(self.version.is_some(), "invariant V9: the version is assigned and applied in one step");
         let CoordinatedWrite { coordinator, request, .. } = *self.write;
         if let (Some(id), Some(version)) = (request.request_id, self.version) {
-            let write = IdempotentWrite { id, mark: version.mark() };
-            coordinator.requests.record(write, self.write.target.table_id(), request.key());
+            let name = WriteName::new(id, request.table, request.key());
+            coordinator.remember(name, RequestEvent::Applied(version.mark()));
         }
     }
 }
@@ -171,9 +230,9 @@ impl CoordinatedWrite<'_> {
         core.local.store.check_client_write(kind).map_err(|error| self.update_error(error))
     }
 
-    /// Returns the time until which the write waits for reads from this node and `replicas`. If another replica can take
+    /// Returns the time until which the write waits for an `operation` on this node and `replicas`. If another replica can take
     /// over, that is `delays` hedge delays for each row unless extended, and at most a quarter of the remaining time.
-    pub fn wait_until(&self, replicas: Mask, delays: u32) -> MonoTime {
+    pub fn wait_until(&self, replicas: Mask, operation: HedgedOperation, delays: u32) -> MonoTime {
         let least = match self.limit {
             WaitLimit::Deadline => return self.deadline,
             WaitLimit::HedgeDelay => Duration::ZERO,
@@ -182,10 +241,8 @@ impl CoordinatedWrite<'_> {
 
         let core = &self.coordinator.core;
         let rows = u32::try_from(self.request.rows.len()).unwrap_or(u32::MAX);
-        let wait = self
-            .target
-            .hedge_delay(core, replicas, HedgedOperation::Read)
-            .saturating_mul(delays.saturating_mul(rows));
+        let wait =
+            self.target.hedge_delay(core, replicas, operation).saturating_mul(delays.saturating_mul(rows));
         let now = core.runtime.mono();
         now.after(wait.max(least).min(self.deadline.since(now) / 4))
     }
@@ -193,8 +250,11 @@ impl CoordinatedWrite<'_> {
     /// Returns the time until which the write waits for this node's disk. Even the last replica to be asked gives up once
     /// it counts as silent, if fallback replicas can stand in for it.
     fn disk_deadline(&self) -> MonoTime {
-        let until =
-            self.wait_until(Mask::EMPTY, if is_strong(self.target.level) { 1 } else { WEAK_HEDGE_DELAYS });
+        let until = self.wait_until(
+            Mask::EMPTY,
+            HedgedOperation::Read,
+            if is_strong(self.target.level) { 1 } else { WEAK_HEDGE_DELAYS },
+        );
         if self.limit == WaitLimit::HedgeDelay || !self.target.has_fallbacks() {
             return until;
         }
@@ -207,7 +267,7 @@ impl CoordinatedWrite<'_> {
     /// such update is waiting. If the future is dropped while it waits, nothing is applied.
     pub async fn update_locally(
         &mut self,
-        observed: &Observed,
+        observed: &Observed<'_>,
     ) -> Result<(Updated, Version), CoordinateError> {
         let number = self.coordinator.updates.begin();
         let turn = self.coordinator.core.local.store.delay_write(self.request.table, self.request.bytes());
@@ -223,7 +283,7 @@ impl CoordinatedWrite<'_> {
     /// `turn` is the store's delay, and `has_missed` says that the record is known not to be in memory.
     async fn update_in_turn(
         &mut self,
-        observed: &Observed,
+        observed: &Observed<'_>,
         number: u64,
         turn: Option<StoreFuture<()>>,
         mut has_missed: bool,
@@ -298,7 +358,7 @@ impl CoordinatedWrite<'_> {
     /// memory.
     fn try_update(
         &self,
-        observed: &Observed,
+        observed: &Observed<'_>,
         number: u64,
     ) -> Result<Option<(Updated, Version)>, CoordinateError> {
         let core = &self.coordinator.core;
@@ -309,7 +369,12 @@ impl CoordinatedWrite<'_> {
 
         // The ring layout may change from here on. The version is assigned by the one that holds under the mutex.
         core.runtime.preemption_point("local_update");
-        let error = match (core.local.store.update(at, &mut attempt, request.durability), attempt.version) {
+        let updated = if let Observed::Claimed { .. } = observed {
+            attempt.assign_unstored(at)
+        } else {
+            core.local.store.update(at, &mut attempt, request.durability)
+        };
+        let error = match (updated, attempt.version) {
             (Ok(updated), Some(version)) => {
                 core.runtime.update_applied(self.partition_key(), number);
                 return Ok(Some((updated, version)));

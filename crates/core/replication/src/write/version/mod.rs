@@ -67,4 +67,9 @@ impl<'a> Versioner<'a> {
             large_siblings: &core.node.large_siblings,
         }
     }
+
+    /// Returns the versioner of a write to a `siblings` table that has claimed its request id, in this epoch of its token.
+    pub fn claimed(self, epoch: u32) -> Versioner<'a> {
+        Versioner { actor: self.actor.claim_actor(epoch), ..self }
+    }
 }

@@ -28,10 +28,10 @@ impl Versioner<'_> {
     /// that it cannot overwrite later writes.
     pub fn repeat(&self, request: &PutRequest, known: KnownWrite, wall: Micros) -> VersionedWrite {
         let KnownWrite { mark, mut record } = known;
-        // A later timestamp in the stored row does not prove that it has the elements of this write.
+        // A later timestamp in the stored row does not prove that it has the cells of this write.
         let has_elements = request.mutation.changes.iter().any(|change| !change.kind.elements().is_empty());
         if let WriteMark::Time(written) = mark
-            && (has_elements || matches!(record, Record::Bundle(_)))
+            && (has_elements || record.written_max() != written || matches!(record, Record::Bundle(_)))
         {
             record = self.latest_record(request, WriteTime { written, wall });
         }

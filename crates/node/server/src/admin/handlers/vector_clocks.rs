@@ -8,6 +8,9 @@ use dunlin_types::record::SiblingSet;
 use dunlin_types::{Actor, Context, Dot, Generation, HostId, Key, Micros, Record, TableDef};
 use std::collections::BTreeMap;
 
+/// Number of epochs in which the actor of the writes with request ids is shown under the name of its node.
+const CLAIM_EPOCHS_NAMED: u32 = 64;
+
 /// Describes the vector clocks of one table's records.
 pub(super) struct ClockDescriber<'a> {
     table: &'a TableDef,
@@ -25,7 +28,10 @@ impl<'a> ClockDescriber<'a> {
             let actor = actor.in_table(table.id);
             let roles =
                 [(actor, ""), (actor.non_replica_actor(), "/non-replica"), (actor.batch_actor(), "/batch")];
-            for (Actor { host, generation }, role) in roles {
+            let claimed = (0..CLAIM_EPOCHS_NAMED).map(|epoch| actor.claim_actor(epoch));
+            let claimed = claimed
+                .flat_map(|actor| [(actor, "/request-id"), (actor.non_replica_actor(), "/request-id")]);
+            for (Actor { host, generation }, role) in roles.into_iter().chain(claimed) {
                 actors.insert(host, (format!("{name}{role}"), generation));
             }
         }

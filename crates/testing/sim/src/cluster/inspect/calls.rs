@@ -70,7 +70,9 @@ fn layout_version_of(body: &Bytes) -> Option<u64> {
         | ReplicaRequest::IndexStep(_)
         | ReplicaRequest::ScanStep(_) => Some(fence.read),
         ReplicaRequest::Merge(merge) if merge.reason != MergeReason::Repair => Some(fence.newest.version),
-        ReplicaRequest::Coordinate(..) | ReplicaRequest::Paxos(_) => Some(fence.newest.version),
+        ReplicaRequest::Coordinate(..) | ReplicaRequest::Offer(_) | ReplicaRequest::Paxos(_) => {
+            Some(fence.newest.version)
+        }
         _ => None,
     }
 }
