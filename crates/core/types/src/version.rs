@@ -66,8 +66,11 @@ const HINTED: Actor = Actor { host: HostId(*b"hinted..\0\0\0\0\0\0\0\0"), genera
 /// Actor whose version vector entry counts the calls of [`Context::note_expiry`]. No dot has it. It is stored, and must not change.
 const EXPIRED: Actor = Actor { host: HostId(*b"expired.\0\0\0\0\0\0\0\0"), generation: Generation(1) };
 
+/// Actor whose version vector entry is [`Context::forgotten`]. No dot has it. Clients hold it, so it must not change.
+const FORGOTTEN: Actor = Actor { host: HostId(*b"forgot..\0\0\0\0\0\0\0\0"), generation: Generation(1) };
+
 /// Actors whose version vector entries are notes, and stand for no writes.
-const NOTES: [Actor; 3] = [COLUMNS, HINTED, EXPIRED];
+const NOTES: [Actor; 4] = [COLUMNS, HINTED, EXPIRED, FORGOTTEN];
 
 /// Causal context: a set of writes to one key, stored as a version vector (all writes of an actor up to a
 /// counter) plus intervals of dots above it.
@@ -153,10 +156,28 @@ impl Context {
         Some(self.counter(HINTED)).filter(|time| *time > 0).map(Micros)
     }
 
-    /// Removes and returns [`Context::hinted`].
-    pub fn take_hinted(&mut self) -> Option<Micros> {
+    /// Removes the notes that a replica need not have to cover a client's context, and returns [`Context::hinted`].
+    pub fn take_client_notes(&mut self) -> Option<Micros> {
+        self.clear_forgotten();
         let at = self.position(HINTED).ok()?;
         Some(Micros(self.vector.remove(at).1))
+    }
+
+    /// Notes that a client's context no longer covers some writes that the client has seen, of which the latest has the
+    /// write time `time`.
+    pub fn note_forgotten(&mut self, time: Micros) {
+        self.advance(FORGOTTEN, time.0.min(CLOSED - 1));
+    }
+
+    /// Returns the latest time that was [noted](Context::note_forgotten). The client may have seen a write of that time or
+    /// an earlier one although the context does not cover it.
+    pub fn forgotten(&self) -> Option<Micros> {
+        Some(self.counter(FORGOTTEN)).filter(|time| *time > 0).map(Micros)
+    }
+
+    /// Removes [`Context::forgotten`].
+    pub fn clear_forgotten(&mut self) {
+        self.vector.retain(|(actor, _)| *actor != FORGOTTEN);
     }
 
     /// Notes that a further value of a covered write was [deleted as expired](crate::record::trim::expiry_as_deletion).

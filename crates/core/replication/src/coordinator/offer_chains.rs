@@ -3,7 +3,7 @@
 //! Concurrent writes of the same rows form a *chain*: each builds on the record of the one before it, as it would in the
 //! store, and its offer names the earlier ones. Any other write of one of those rows waits for the chain to end.
 //!
-//! Invariant V21: an actor's next write of a row covers its earlier ones, and continues its share of a counter. If this
+//! Invariant V22: an actor's next write of a row covers its earlier ones, and continues its share of a counter. If this
 //! node cannot tell whether a replica has one that its own store lacks, it therefore changes to the actor of a new *epoch*.
 
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! What one node knows about the write with one request id: its version, and which attempt may give it one. Free of I/O.
 //!
-//! The state changes by [`RequestEvent`]s, which are logged, so that a restart rebuilds it (invariant V20).
+//! The state changes by [`RequestEvent`]s, which are logged, so that a restart rebuilds it (invariant V21).
 
 use dunlin_peers::message::WriteMark;
 use dunlin_peers::message::claim::{AttemptId, Claim};

@@ -406,7 +406,7 @@ impl<'a> ReadExecutor<'a> {
         after: &Seen,
     ) -> Result<Option<RecordBytes>, Box<Failure>> {
         let mut after = after.clone();
-        let hinted = after.take_hinted();
+        let hinted = after.take_client_notes();
         if self.covers(record.as_ref(), &after) {
             return Ok(record);
         }

@@ -133,7 +133,7 @@ impl ReadExecutor<'_> {
         let ReadExecutor { coordinator, target, key, slice, .. } = *self;
         let deadline = self.fanout.deadline;
         let mut after = after.cloned().unwrap_or_default();
-        let hinted_at = after.take_hinted();
+        let hinted_at = after.take_client_notes();
         let request = hint_request(self.core, target.address(key.clone()), slice);
         let read = |fallback, owner| {
             let request = HintReadRequest { owner: Some(owner), ..request.clone() };

@@ -5,6 +5,7 @@
 
 mod access;
 mod backpressure;
+mod chained_contexts;
 mod cleanup;
 mod client_tls;
 mod corruption;

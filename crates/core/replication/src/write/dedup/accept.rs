@@ -1,6 +1,6 @@
 //! The storing of an offer on a replica.
 //!
-//! Invariant V20: the request id and the version are logged before the record, so no crash leaves the record without them.
+//! Invariant V21: the request id and the version are logged before the record, so no crash leaves the record without them.
 
 use crate::backpressure::{await_turn, turn_deadline};
 use crate::checks::{admit_merge, check_write};

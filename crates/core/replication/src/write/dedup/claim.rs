@@ -1,4 +1,4 @@
-//! The claim of a request id, which lets only one attempt of a write assign a version (invariant V20).
+//! The claim of a request id, which lets only one attempt of a write assign a version (invariant V21).
 //!
 //! A replica grants one claim at a time, and an attempt needs the grants of a quorum. It takes the place of another attempt
 //! only after that one has been revoked: by its coordinator, or by every replica that could accept its offer.

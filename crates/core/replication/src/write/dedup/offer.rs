@@ -1,6 +1,6 @@
 //! The offer of a new version to the replicas that may store it first.
 //!
-//! Invariant V20: the coordinator stores the version only after one of them has accepted it. A retry that cannot reach the
+//! Invariant V21: the coordinator stores the version only after one of them has accepted it. A retry that cannot reach the
 //! coordinator therefore finds the write on those replicas, or keeps them from accepting it.
 
 use super::accept::Arrival;
@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Time for which an offer in a `siblings` table waits at least, also after its client's timeout. An outcome that stays
-/// unknown adds an actor to the rows (invariant V21), which replicas that are merely slow must not cause.
+/// unknown adds an actor to the rows (invariant V22), which replicas that are merely slow must not cause.
 const CHAINED_WAIT: Duration = Duration::from_secs(10);
 
 /// The end of the offer to one replica.

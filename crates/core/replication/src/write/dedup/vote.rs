@@ -37,7 +37,7 @@ impl Coordinator {
         Ok(durable)
     }
 
-    /// Executes a step of a claim for a caller that waits for at most `wait`. Invariant V20: the response waits until the
+    /// Executes a step of a claim for a caller that waits for at most `wait`. Invariant V21: the response waits until the
     /// step is durable.
     pub(crate) async fn vote(
         &self,

@@ -52,7 +52,7 @@ impl<'a> CoordinatedWrite<'a> {
         };
 
         let place = self.join_chain(&attempt).await?;
-        // Invariant V20: the next write of the chain offers this one too, as soon as it has a version.
+        // Invariant V21: the next write of the chain offers this one too, as soon as it has a version.
         if !attempt.begin_offer() {
             return Ok(Err(Setback::preempted(&self.target)));
         }

@@ -11,7 +11,7 @@ use dunlin_types::{Context, Dot, DotInterval, Record, TableDef};
 /// Number of intervals of each actor from which the context is shortened. A client that keeps writing beside a sibling,
 /// each time with the context of its last write, would otherwise gain one with every write.
 const INTERVALS_MAX: usize = 8;
-/// Maximum number of intervals of each actor in a shortened context, which must fit in an HTTP header.
+/// Maximum number of further intervals in a shortened context, of all actors together. It must fit in an HTTP header.
 const LIVE_INTERVALS_MAX: usize = 64;
 
 /// Returns the client's context plus the dot of its write.
@@ -51,6 +51,8 @@ pub(super) fn write_context(
 
 /// Returns `context` with only its latest intervals, and those of the writes that remain in `set`. Without these, the client
 /// would conflict with itself. They are joined where only removed writes lie between them.
+///
+/// Invariant V20: if those are too many, the oldest are [noted as forgotten](Context::note_forgotten).
 fn shortened(context: &Context, set: &SiblingSet) -> Context {
     let mut short = context.clone();
     short.keep_latest_intervals(INTERVALS_MAX);
@@ -63,9 +65,26 @@ fn shortened(context: &Context, set: &SiblingSet) -> Context {
             && context.covers(*b)
             && set.seen().covers_interval(span(*a, *b))
     });
-    for run in runs.filter(|run| context.covers(run[0].0)) {
-        short.add_interval(span(run[0].0, run[run.len() - 1].0));
+    let mut live: Vec<_> = runs
+        .filter(|run| context.covers(run[0].0))
+        .map(|run| (run.iter().map(|(_, written)| *written).max(), span(run[0].0, run[run.len() - 1].0)))
+        .filter(|(_, dots)| dots.last > context.counter(dots.actor))
+        .collect();
+    live.sort_unstable();
+
+    let (old, latest) = live.split_at(live.len().saturating_sub(LIVE_INTERVALS_MAX));
+    for (_, dots) in latest {
+        short.add_interval(*dots);
     }
-    short.keep_latest_intervals(LIVE_INTERVALS_MAX);
+    // Nothing shows that a write which `set` has not seen was removed.
+    let is_unknown = |dots: &DotInterval| !short.covers_interval(*dots) && !set.seen().covers_interval(*dots);
+    let forgotten = if context.intervals().iter().any(is_unknown) {
+        Some(set.written_max())
+    } else {
+        old.iter().rfind(|(_, dots)| !short.covers_interval(*dots)).and_then(|(written, _)| *written)
+    };
+    if let Some(time) = forgotten {
+        short.note_forgotten(time);
+    }
     short
 }

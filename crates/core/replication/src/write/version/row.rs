@@ -37,6 +37,27 @@ impl RowVersion<'_> {
         RecordValue { written: self.time.written, expires: self.row.expires, data: self.row.value.clone() }
     }
 
+    /// Fails if a whole write may leave a write that its client has seen, because `set` has one that the context
+    /// [may have forgotten](Context::forgotten), or is too old to tell (invariant V20).
+    fn check_forgotten(&self, set: &SiblingSet, until: Micros) -> Result<(), Box<ClusterError>> {
+        let Some(mut context) = self.row.context.clone() else { return Ok(()) };
+        context.take_client_notes();
+        let is_decided = |(dot, written): (Dot, Micros)| written > until || context.covers(dot);
+        if set.seen().covers_all(&context) && set.writes().into_iter().all(is_decided) {
+            return Ok(());
+        }
+        Err(self.refused(&ChangeError::Forgotten))
+    }
+
+    fn refused(&self, error: &ChangeError) -> Box<ClusterError> {
+        let code = match error {
+            ChangeError::IndexesArray => ErrorCode::Invalid,
+            ChangeError::Forgotten => ErrorCode::BadContext,
+            ChangeError::Malformed(error) => return self.corrupt(error),
+        };
+        not_applied(code, error.to_string(), self.write.consistency)
+    }
+
     fn corrupt(&self, error: &DecodeError) -> Box<ClusterError> {
         let message = format!("corrupt record: cannot decode the row that the write changes: {error}");
         not_applied(ErrorCode::WriteFailure, message, self.write.consistency)
@@ -125,6 +146,10 @@ impl Versioner<'_> {
         if let Some(deleted) = &row.deleted_versions {
             supersedes.to_mut().join(deleted);
         }
+        if let Some(until) = supersedes.forgotten() {
+            version.check_forgotten(&prior.set, until)?;
+            supersedes.to_mut().clear_forgotten();
+        }
         // Invariant V15: the version and its column enter the row's context together.
         let added = row.last_added_column(self.table);
         if added > supersedes.last_column() {
@@ -184,12 +209,7 @@ impl Versioner<'_> {
 
         let has_rival = set
             .change(self.table, seen, (dot, &version.changes()), (time.wall, prior.horizon))
-            .map_err(|error| match error {
-            ChangeError::IndexesArray => {
-                not_applied(ErrorCode::Invalid, error.to_string(), write.consistency)
-            }
-            ChangeError::Malformed(error) => version.corrupt(&error),
-        })?;
+            .map_err(|error| version.refused(&error))?;
         let first = if self.has_earlier_writes(version) { 1 } else { dot.counter };
         set.cover(DotInterval { actor: dot.actor, first, last: dot.counter });
         set.note_column(row.last_added_column(self.table));

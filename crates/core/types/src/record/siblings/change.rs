@@ -5,7 +5,7 @@
 
 use super::cell_map::{CellMap, DottedCell, decode};
 use super::format6::{has_inherited, shown_rows};
-use super::objects::{indexes_array, keep_expiries_of_objects};
+use super::objects::{DOCUMENT_OBJECT, indexes_array, keep_expiries_of_objects};
 use super::set::SiblingSet;
 use crate::codec::DecodeError;
 use crate::record::row::{AsRawCell, RawCell, RawColumn, RawRow, RemovedPaths, Row, RowCell, is_single_cell};
@@ -23,6 +23,12 @@ pub enum ChangeError {
          place"
     )]
     IndexesArray,
+    /// The result depends on whether the client has seen a write that its context [may have forgotten](Context::forgotten).
+    #[error(
+        "the context comes from a long chain of writes between those of other clients, and no longer tells whether you \
+         have seen the values that this write replaces: read the key again, and pass the context of that read"
+    )]
+    Forgotten,
     /// The changes or the cell map are malformed.
     #[error(transparent)]
     Malformed(#[from] DecodeError),
@@ -36,6 +42,14 @@ fn is_removal(table: &TableDef, cell: RawCell<'_>) -> bool {
 
 fn is_key(table: &TableDef, column: u16) -> bool {
     table.column_by_id(column).is_some_and(|column| column.kind.is_key())
+}
+
+/// Returns whether no read can tell if `old` stays beside `new`, which a write sets in its place.
+fn is_repeated(table: &TableDef, old: RawValue<'_>, new: &RecordValue) -> bool {
+    // A patch sets the objects around its members, and they keep their expiries.
+    let is_object = table.members_column().is_some() && old.data == Some(DOCUMENT_OBJECT.as_bytes());
+    let ends_first = new.expires.is_none_or(|new| old.expires.is_some_and(|old| old <= new));
+    old.data == new.data.as_deref() && (is_object || ends_first)
 }
 
 /// Decodes the [changes of a client](Row::from_writes), and gives new list elements their places.
@@ -85,6 +99,7 @@ impl SiblingSet {
     ) -> Result<bool, ChangeError> {
         let mut own = decode_changes(dot, changes)?;
         let (mut has_rival, mut is_alone, mut is_adjusted) = (false, false, false);
+        let (forgotten, mut is_undecided) = (seen.forgotten(), false);
         self.edit(table, now, &mut own, |cells, own| {
             if table.members_column().is_some() {
                 if indexes_array(cells, own, now) {
@@ -111,15 +126,21 @@ impl SiblingSet {
                 let is_assigned = own.first().is_some_and(|own| {
                     own.path.is_empty() || own.value.data.is_none() && is_key(table, own.column)
                 });
-                if cell.value.expires.is_some_and(|at| at < horizon)
-                    || (is_assigned || same_place.is_some() || removed.cover(cell.column, cell.path))
-                        && seen.covers(*dot)
-                {
+                let is_changed = is_assigned || same_place.is_some() || removed.cover(cell.column, cell.path);
+                if cell.value.expires.is_some_and(|at| at < horizon) || is_changed && seen.covers(*dot) {
                     return false;
                 }
+                // Invariant V20.
+                is_undecided |= is_changed
+                    && forgotten.is_some_and(|until| cell.value.written <= until)
+                    && cell.value.expires.is_none_or(|at| at > now)
+                    && !same_place.is_some_and(|own| is_repeated(table, cell.value, &own.value));
                 has_rival |= same_place.is_some_and(|own| !is_removal(table, own.as_raw()));
                 true
             });
+            if is_undecided {
+                return Err(ChangeError::Forgotten);
+            }
 
             is_alone = cells.is_empty();
             if !is_alone {
