@@ -24,7 +24,7 @@ pub fn check_write(
 }
 
 /// Admits a record from any coordinator, including this node's, and returns it checked. Rejects one that may have
-/// been deleted and purged since it was read or built (invariant R14). Only a repair is admitted on a full disk.
+/// been deleted and purged since it was read or built (invariant R14). Only a repair or a deletion is admitted on a full disk.
 #[inline]
 pub(crate) fn admit_merge<'a>(
     core: &ReplicationCore,
@@ -40,7 +40,10 @@ pub(crate) fn admit_merge<'a>(
     if core.node.ranges.is_before_horizon(at.table, at.token, *made) {
         return Err(ReplicaRejection::outdated_record());
     }
-    core.local.check_space_for(checked.view())?;
+    // All the values of a restored record are new, whatever its last write was.
+    let is_restore = *reason == MergeReason::Restore;
+    core.local
+        .check_space_for(|| if is_restore { checked.view().tombstone } else { checked.is_deletion() })?;
     note_write(core, request);
     Ok(checked)
 }

@@ -216,10 +216,11 @@ impl<'a> CheckedProposal<'a> {
 
         let mut written_min: Option<Micros> = None;
         for (rows, changes) in [(&committed_rows, &proposal.committed), (&pending_rows, &proposal.pending)] {
-            let Some(rows) = rows.as_ref().map(CheckedRecord::view) else { continue };
+            let Some(record) = rows else { continue };
+            let rows = record.view();
             // Rows without a receipt are read repairs.
             if !is_recovery && !changes.receipts.is_empty() {
-                core.local.check_space_for(rows)?;
+                core.local.check_space_for(|| record.is_deletion())?;
             }
             core.local.observe(rows);
             written_min = Some(written_min.map_or(rows.written_min, |other| other.min(rows.written_min)));

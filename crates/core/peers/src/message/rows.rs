@@ -110,6 +110,17 @@ impl RowWrite {
         self.value.as_deref().is_none_or(|data| entries_of(data).any(|(_, is_block)| !is_block))
     }
 
+    /// Returns whether the write sets a value or increments a counter. Otherwise its record is
+    /// [a deletion](dunlin_types::Record::is_deletion).
+    #[inline]
+    pub fn sets_value(&self, table: &TableDef) -> bool {
+        if table.has_counters() {
+            let is_counter = |id| table.column_by_id(id).is_none_or(|column| !column.kind.is_key());
+            return self.count_entries(|id, is_block| is_block && is_counter(id)) > 0;
+        }
+        self.value.is_some() && self.expires != Some(Micros(0))
+    }
+
     /// Returns the key suffix of the row, which must be of a table with clustering columns.
     #[inline]
     pub fn suffix(&self) -> Bytes {

@@ -291,14 +291,14 @@ impl LocalReplica {
         })
     }
 
-    /// Checks that the disk has enough free space to accept `record` as a client write.
+    /// Checks that the disk has enough free space to accept a client's write. `is_deletion` tells whether it
+    /// [only deletes](dunlin_types::Record::is_deletion), and is called only if that matters.
     #[inline]
-    pub fn check_space_for(&self, record: &RecordView) -> Result<(), StoreError> {
-        self.store.check_client_write(if record.tombstone {
-            ClientWrite::Deletion
-        } else {
-            ClientWrite::Value
-        })
+    pub fn check_space_for(&self, is_deletion: impl FnOnce() -> bool) -> Result<(), StoreError> {
+        match self.store.check_client_write(ClientWrite::Value) {
+            Err(_) if is_deletion() => self.store.check_client_write(ClientWrite::Deletion),
+            checked => checked,
+        }
     }
 
     /// Takes this node's part of a cluster-wide snapshot. An error is the message that is sent to the requesting node.

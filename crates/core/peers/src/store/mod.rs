@@ -37,7 +37,7 @@ use std::time::Duration;
 pub enum ClientWrite {
     /// Write of a value.
     Value,
-    /// Write of a tombstone.
+    /// Write that [only deletes](dunlin_types::Record::is_deletion).
     Deletion,
 }
 

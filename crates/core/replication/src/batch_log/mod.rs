@@ -11,7 +11,6 @@ use dunlin_peers::config::RETRY_AFTER_MS;
 use dunlin_peers::core::ReplicationCore;
 use dunlin_peers::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
 use dunlin_peers::message::{ReplicaRejection, ReplicaResponse};
-use dunlin_peers::store::ClientWrite;
 use dunlin_peers::store::floor::AddedElements;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
 use dunlin_types::runtime::{SharedRuntime, blocking};
@@ -208,9 +207,8 @@ impl BatchLog {
         batch: Arc<LoggedBatch>,
         due: Option<MonoTime>,
     ) -> Result<(), ReplicaRejection> {
-        let only_deletes = batch.writes.iter().all(|write| write.record.is_tombstone());
-        let kind = if only_deletes { ClientWrite::Deletion } else { ClientWrite::Value };
-        core.local.store.check_client_write(kind).map_err(|_| ReplicaRejection::DiskFull)?;
+        let is_deletion = || batch.writes.iter().all(|write| write.record.is_deletion());
+        core.local.check_space_for(is_deletion).map_err(|_| ReplicaRejection::DiskFull)?;
 
         let bytes = batch.size();
         let mut state = self.state.lock();

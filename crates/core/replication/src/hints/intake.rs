@@ -6,7 +6,7 @@ use dunlin_peers::backdated::note_hint;
 use dunlin_peers::core::ReplicationCore;
 use dunlin_peers::message::ReplicaRejection;
 use dunlin_peers::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse};
-use dunlin_peers::store::{ClientWrite, StoreError};
+use dunlin_peers::store::StoreError;
 use dunlin_peers::view::View;
 use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
 use dunlin_ring::Fence;
@@ -31,9 +31,8 @@ impl HintStore {
         if request.hints.len() > HINTS_MAX {
             return Err(ReplicaRejection::Malformed);
         }
-        if request.purpose == HintsPurpose::Deliver
-            && core.local.store.check_client_write(ClientWrite::Value).is_err()
-        {
+        let is_deletion = || request.hints.iter().all(|hint| hint.record.is_deletion());
+        if request.purpose == HintsPurpose::Deliver && core.local.check_space_for(is_deletion).is_err() {
             // Hints count as client writes. The sender retains them until there is free space.
             return Err(ReplicaRejection::DiskFull);
         }

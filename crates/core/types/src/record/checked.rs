@@ -127,6 +127,11 @@ impl<'a> CheckedRecord<'a> {
         self.whole.bytes.first() == Some(&Record::BUNDLE)
     }
 
+    /// Like [`Record::is_deletion`]. Decodes the record unless it has only tombstones.
+    pub fn is_deletion(&self) -> bool {
+        self.view().tombstone || Record::decode_slice(self.bytes()).is_ok_and(|record| record.is_deletion())
+    }
+
     /// Returns whether this is a record of a `last_write_wins` table.
     #[inline]
     pub fn is_last_write_wins(&self) -> bool {

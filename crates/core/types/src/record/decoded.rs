@@ -183,6 +183,17 @@ impl Record {
         }
     }
 
+    /// Returns whether the write that has made this record only deletes: rows, columns, elements or counters. The record
+    /// of a `siblings` table also has the values that the write has left.
+    pub fn is_deletion(&self) -> bool {
+        match self {
+            Record::Siblings(set) => set.ends_with_deletion(),
+            Record::Latest(latest) => latest.value.only_deletes(),
+            Record::RangeTombstones(_) | Record::Paxos(_) => self.is_tombstone(),
+            Record::Bundle(bundle) => bundle.records().all(Record::is_deletion),
+        }
+    }
+
     /// Returns the latest write time in the record, used for statistics and age-based rules.
     pub fn written_max(&self) -> Hlc {
         match self {

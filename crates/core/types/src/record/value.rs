@@ -96,6 +96,12 @@ impl RecordValue {
         self.data.is_some() && !self.is_stamp()
     }
 
+    /// Returns whether this is a tombstone, or the row or stamp of a write that sets no value. Those expire at time zero.
+    #[inline]
+    pub fn only_deletes(&self) -> bool {
+        self.data.is_none() || self.expires == Some(Micros(0))
+    }
+
     /// Returns the payload, or `None` if the value is a tombstone or has expired at `now`.
     pub fn visible(&self, now: Micros) -> Option<&Bytes> {
         match self.expires {

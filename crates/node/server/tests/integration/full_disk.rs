@@ -2,17 +2,23 @@
 //! recovers once space is freed.
 
 use crate::hub::{Hub, environment, run, run_in_real_time};
-use crate::support::{config, is_converged, ok, start, start_on, until};
+use crate::support::{
+    address, config, is_converged, ok, start, start_cluster, start_on, stop_all, three_disks, until,
+};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_peers::store::{ClientWrite, ReplicaStore};
 use dunlin_server::AdminApi;
-use dunlin_storage::fs::{Fs, OsFs};
+use dunlin_storage::fs::{Fs, OsFs, replace_file};
 use dunlin_testkit::fs::{FsFault, FsOperation, FsOperationKind, MemFs};
+use dunlin_types::ErrorCode;
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+
+/// Size in bytes of a disk that a test fills with a file.
+const CAPACITY: u64 = 32 << 20;
 
 fn warnings(node: &Arc<Node>) -> String {
     let api = AdminApi::new(node.clone(), None, None);
@@ -96,6 +102,108 @@ fn disk_that_clients_have_filled_recovers_once_they_delete_rows() {
         until("writes are accepted", || node.store.check_client_write(ClientWrite::Value).is_ok()).await;
         write(&node, 0..10).await;
         node.stop().await;
+    });
+}
+
+/// Fills a disk beyond the limit for values, and waits until its node has noticed.
+async fn fill_disk(node: &Node, disk: &MemFs) {
+    let free = disk.space().expect("the free space is known").free_bytes;
+    let filler = vec![0; usize::try_from(free - CAPACITY / 40).expect("a small disk")];
+    replace_file(disk, "filler", &filler).expect("the filler fits");
+    until("the disk is full", || node.store.check_client_write(ClientWrite::Value).is_err()).await;
+}
+
+/// Starts three nodes without repair, on disks of [`CAPACITY`].
+async fn small_cluster(hub: &Arc<Hub>, disks: &[MemFs]) -> Vec<Arc<Node>> {
+    for disk in disks {
+        disk.set_capacity(Some(CAPACITY));
+    }
+    let config = |i| {
+        let mut config = config(i, 3);
+        config.repair.interval_s = 0;
+        config
+    };
+    start_cluster(hub, disks, config).await
+}
+
+/// Writes to a partition, each with a deletion, and with the selection that is null afterwards.
+const DELETIONS: [(&str, &str, &str); 7] = [
+    ("UPDATE $t SET a = 1 WHERE $row", "DELETE FROM $t WHERE $row", "a"),
+    ("UPDATE $t SET a = 1 WHERE $row", "DELETE FROM $t WHERE $key", "a"),
+    ("UPDATE $t SET a = 1, b = 1 WHERE $row", "DELETE a FROM $t WHERE $row", "a"),
+    ("UPDATE $t SET a = 1, b = 1 WHERE $row", "DELETE a FROM $t WHERE $row IF b = 1", "a"),
+    ("UPDATE $t SET s = {1, 2} WHERE $row", "UPDATE $t SET s = s - {1} WHERE $row", "s[1]"),
+    ("UPDATE $t_n SET a = a + 1, b = b + 1 WHERE $row", "DELETE FROM $t_n WHERE $row", "a"),
+    ("UPDATE $t_n SET a = a + 1, b = b + 1 WHERE $row", "DELETE a FROM $t_n WHERE $row", "a"),
+];
+
+#[test]
+fn every_kind_of_deletion_succeeds_on_full_disks_and_no_value_does() {
+    for mode in ["siblings", "last_write_wins"] {
+        run(async {
+            let disks = three_disks();
+            let nodes = small_cluster(&Arc::default(), &disks).await;
+            for table in ["t (a int, b int, s set<int>", "t_n (a counter, b counter"] {
+                let key = "k int, c int, PRIMARY KEY (k, c)";
+                ok(&nodes[0], &format!("CREATE TABLE {table}, {key}) WITH conflicts = '{mode}'")).await;
+            }
+            let of = |text: &str, key: usize| {
+                text.replace("$t", "t")
+                    .replace("$row", "$key AND c = 0")
+                    .replace("$key", &format!("k = {key}"))
+            };
+            for (key, (write, ..)) in DELETIONS.iter().enumerate() {
+                ok(&nodes[0], &of(write, key)).await;
+            }
+            ok(&nodes[0], "UPDATE t SET a = 1, b = 1 WHERE k = 100 AND c = 0 IF a = null").await;
+            for (node, disk) in nodes.iter().zip(&disks) {
+                fill_disk(node, disk).await;
+            }
+
+            for (key, (write, deletion, selected)) in DELETIONS.iter().enumerate() {
+                let node = &nodes[key % 3];
+                let reply = node.session().execute(&of(write, key)).await;
+                assert_eq!(reply.code(), Some(ErrorCode::DiskFull), "{mode}: {write}: {reply:?}");
+                ok(node, &of(deletion, key)).await;
+                let table = if write.contains("$t_n") { "t_n" } else { "t" };
+                let found = ok(node, &format!("SELECT {selected} FROM {table} WHERE k = {key}")).await;
+                assert!(!found.contains("ROW\t1"), "{mode}: {deletion}: {found}");
+            }
+            let batch = "BEGIN BATCH DELETE a FROM t WHERE k = 100 AND c = 0; DELETE b FROM t WHERE k = 2 AND c = 0; \
+                         APPLY BATCH";
+            ok(&nodes[0], batch).await;
+            stop_all(&nodes).await;
+        });
+    }
+}
+
+#[test]
+fn deletion_beside_a_sibling_reaches_full_disks_also_as_a_hint() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = small_cluster(&hub, &disks).await;
+        let insert = |value| {
+            format!(
+                "INSERT INTO kv (key, value) VALUES ('k', '{value}') USING CONSISTENCY ALL AND CONTEXT ''"
+            )
+        };
+        let reply = ok(&nodes[0], &insert("first")).await;
+        let context = reply.split_whitespace().find_map(|field| field.strip_prefix("context="));
+        ok(&nodes[0], &insert("second")).await;
+        for at in 1..3 {
+            fill_disk(&nodes[at], &disks[at]).await;
+        }
+
+        hub.cut(address(3), true);
+        until("it is down", || nodes[0].view().alive.len() == 2).await;
+        let using = format!("USING CONSISTENCY QUORUM AND CONTEXT '{}'", context.expect("a context"));
+        ok(&nodes[0], &format!("DELETE FROM kv {using} WHERE key = 'k'")).await;
+        until("the hint is stored", || nodes[0].hints.count() > 0).await;
+        hub.cut(address(3), false);
+        until("the hint is delivered", || nodes[0].hints.count() == 0).await;
+        let found = ok(&nodes[2], "SELECT value FROM kv WHERE key = 'k' USING CONSISTENCY ONE").await;
+        assert!(found.contains("second") && !found.contains("first"), "{found}");
+        stop_all(&nodes).await;
     });
 }
 

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use dunlin_paxos::NextProposal;
 use dunlin_peers::core::count;
 use dunlin_peers::message::paxos::{ProposeOutcome, ProposedOperation, ProposedWrite};
-use dunlin_peers::store::ClientWrite;
 use dunlin_replication::coordinator::{PutRequest, WriteTime};
 use dunlin_replication::quorum::errors::{rejection_error, with_applied};
 use dunlin_types::codec::DecodeError;
@@ -241,8 +240,7 @@ impl<'a> BatchEvaluation<'a> {
     }
 
     fn check_space(&self, record: &Record) -> Result<(), Box<ClusterError>> {
-        let kind = if record.is_tombstone() { ClientWrite::Deletion } else { ClientWrite::Value };
-        let checked = self.proposer.core.local.store.check_client_write(kind);
+        let checked = self.proposer.core.local.check_space_for(|| record.is_deletion());
         checked.map_err(|error| rejection_error(&error.into(), self.voters.target.level))
     }
 

@@ -225,7 +225,7 @@ impl CoordinatedWrite<'_> {
 
         // Check availability before writing locally, so that UNAVAILABLE can report `applied=no`.
         target.check_reachable(core).map_err(|failure| failure.into_write_error(WriteApplied::No))?;
-        let has_value = self.request.rows.iter().any(|row| row.value.is_some());
+        let has_value = self.request.rows.iter().any(|row| row.sets_value(&target.table.def));
         let kind = if has_value { ClientWrite::Value } else { ClientWrite::Deletion };
         core.local.store.check_client_write(kind).map_err(|error| self.update_error(error))
     }

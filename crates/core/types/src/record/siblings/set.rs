@@ -114,6 +114,16 @@ impl SiblingSet {
             && self.mapped().is_ok_and(|cells| cells.iter().all(|cell| predicate(cell.dot)))
     }
 
+    /// Returns whether the latest write sets no value. Each write is later than all that it has read.
+    pub(in crate::record) fn ends_with_deletion(&self) -> bool {
+        let Some((dot, latest)) = self.values.iter().max_by_key(|(_, value)| value.written) else {
+            return self.map.is_none();
+        };
+        // A renewal has the stamp of a deletion, and gives its counter to the cells.
+        latest.only_deletes()
+            && self.mapped().is_ok_and(|cells| cells.iter().all(|cell| cell.renewal != dot.counter))
+    }
+
     /// Returns the total size of the rows and the cell map, in bytes.
     pub fn data_bytes(&self) -> usize {
         self.values.iter().map(|(_, value)| value.data_bytes()).sum::<usize>() + self.map_bytes().len()
