@@ -165,6 +165,11 @@ impl Schema {
         self.tables.get(keyspace).is_some_and(|tables| tables.contains_key(name))
     }
 
+    /// Returns the stamp of the last change to a table of this name, which may have dropped it.
+    pub fn table_stamp(&self, keyspace: &str, name: &str) -> Option<SchemaStamp> {
+        Some(self.tables.get(keyspace)?.get(name)?.stamp)
+    }
+
     /// Returns the index with the given name, and its table.
     pub fn index(&self, keyspace: &str, name: &str) -> Option<(&Arc<TableDef>, &IndexDef)> {
         self.keyspace(keyspace)?;

@@ -7,10 +7,12 @@
 //! This file has the check of a keyspace's data centers against the ring.
 
 pub(crate) mod acceptor;
+mod attendance;
 pub(crate) mod changes;
 pub(crate) mod distributor;
 mod electorate;
 pub(crate) mod proposer;
+mod reused_names;
 pub(crate) mod rounds;
 mod truncation;
 

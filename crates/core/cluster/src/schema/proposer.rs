@@ -4,6 +4,7 @@
 use crate::membership::shared::{CommittedSchema, MembershipCore};
 use crate::schema::distributor::SchemaDistributor;
 use crate::schema::electorate::{Electorate, schema_error};
+use crate::schema::reused_names::ReusedName;
 use crate::schema::rounds::{ProposedValue, VotingRounds};
 use dunlin_paxos::Ballot;
 use dunlin_planner::operation::SchemaChange;
@@ -16,6 +17,7 @@ use dunlin_types::{Backoff, ClusterError, ErrorCode, Micros, TableId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::MutexGuard;
 
 /// Interval at which this node checks whether a proposal that it accepted has been committed.
 const UNDECIDED_VOTE_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,6 +34,16 @@ struct PreparedBallot {
     ballot: Ballot,
     /// Version of the change. A merge of forks can add definitions to its schema.
     version: SchemaStamp,
+}
+
+/// A change to propose.
+#[derive(Clone, Copy)]
+struct ChangeRequest<'a> {
+    change: &'a SchemaChange,
+    /// Whether it is no error if the change has nothing to do.
+    if_needed: bool,
+    /// [`ReusedName::dropped`] that every member is known to have.
+    confirmed_drop: Option<SchemaStamp>,
 }
 
 /// Runs Paxos on changes of the schema and the ring.
@@ -81,8 +93,7 @@ impl SchemaProposer {
             }
 
             self.check_own_disk()?;
-            let mut prepared = self.proposing.lock().await;
-            let agreed = self.run_consensus(&mut prepared, Some(change), if_needed, &proposed).await?;
+            let (prepared, agreed) = self.agree_on(&change, if_needed, &proposed).await?;
             Ok((Some(prepared), agreed))
         });
 
@@ -121,6 +132,32 @@ impl SchemaProposer {
         }
         self.core.runtime.event("schema_propagated", chosen.schema.stamp_max().0, missing.len() as u64);
         Ok(warnings)
+    }
+
+    /// Has a majority accept `change`, once every member has the drop of a name that it reuses. Returns the proposer's
+    /// lock with the result.
+    async fn agree_on(
+        &self,
+        change: &SchemaChange,
+        if_needed: bool,
+        proposed: &AtomicBool,
+    ) -> Result<(MutexGuard<'_, Option<PreparedBallot>>, (CommittedSchema, Option<String>)), Box<ClusterError>>
+    {
+        let reused_name = || ReusedName::of(&self.core.committed().schema, change);
+        loop {
+            let reused = reused_name();
+            if let Some(reused) = &reused {
+                reused.confirm_drop(&self.core, &self.distributor).await?;
+            }
+            let confirmed_drop = reused.map(|reused| reused.dropped);
+            let request = ChangeRequest { change, if_needed, confirmed_drop };
+            let mut prepared = self.proposing.lock().await;
+            match self.run_consensus(&mut prepared, Some(request), proposed).await {
+                // The vote has brought a later drop.
+                Err(_) if reused_name().map(|reused| reused.dropped) > confirmed_drop => {}
+                agreed => return Ok((prepared, agreed?)),
+            }
+        }
     }
 
     /// Makes one attempt to commit `next`, a decision on this node's chain and schema. Returns whether it was chosen. That
@@ -162,7 +199,7 @@ impl SchemaProposer {
     async fn complete_latest(&self, prepared: &mut Option<PreparedBallot>) {
         let before = self.core.committed().schema.version();
         let proposed = AtomicBool::new(false);
-        let agreed = self.run_consensus(prepared, None, false, &proposed);
+        let agreed = self.run_consensus(prepared, None, &proposed);
         if let Some(Ok((chosen, _))) = within(&*self.core.runtime, UNDECIDED_VOTE_INTERVAL * 10, agreed).await
             && let Err(reason) =
                 self.distributor.apply_schema(chosen.ballot, chosen.schema.since(before)).await
@@ -234,8 +271,7 @@ impl SchemaProposer {
     async fn run_consensus(
         &self,
         prepared: &mut Option<PreparedBallot>,
-        change: Option<SchemaChange>,
-        if_needed: bool,
+        change: Option<ChangeRequest<'_>>,
         proposed: &AtomicBool,
     ) -> Result<(CommittedSchema, Option<String>), Box<ClusterError>> {
         let me = self.core.me();
@@ -262,8 +298,7 @@ impl SchemaProposer {
                     "invariant L6: each change follows all committed ones"
                 );
 
-                let (next, response, recovered) =
-                    self.next_schema(latest, change.as_ref(), if_needed, stamp, &stamps);
+                let (next, response, recovered) = self.next_schema(latest, change, stamp, &stamps);
                 if next.version() == version && change.is_some() {
                     return response.map(|warning| (current, warning));
                 }
@@ -304,8 +339,7 @@ impl SchemaProposer {
     fn next_schema(
         &self,
         latest: Arc<Schema>,
-        change: Option<&SchemaChange>,
-        if_needed: bool,
+        change: Option<ChangeRequest<'_>>,
         stamp: SchemaStamp,
         stamps: &[SchemaStamp],
     ) -> (Arc<Schema>, Result<Option<String>, Box<ClusterError>>, Option<TableId>) {
@@ -314,8 +348,19 @@ impl SchemaProposer {
             None => (latest, Ok(None)),
             // Another proposer found this change accepted and completed it.
             Some(_) if stamps.iter().any(|stamp| latest.contains_change(*stamp)) => (latest, Ok(None)),
-            Some(change) if !stamps.is_empty() && schema::is_applied(&latest, change) => (latest, Ok(None)),
-            Some(change) => {
+            Some(ChangeRequest { change, .. })
+                if !stamps.is_empty() && schema::is_applied(&latest, change) =>
+            {
+                (latest, Ok(None))
+            }
+            // Invariant L15.
+            Some(ChangeRequest { change, confirmed_drop, .. })
+                if ReusedName::of(&latest, change).map(|reused| reused.dropped) > confirmed_drop =>
+            {
+                let message = "the name was dropped at the same time: repeat the statement";
+                (latest, Err(schema_error(ErrorCode::Unavailable, message)))
+            }
+            Some(ChangeRequest { change, if_needed, .. }) => {
                 let id;
                 (id, recovered) = self.new_table_id(&latest, change);
                 match schema::apply(&latest, change.clone(), if_needed, stamp, id) {

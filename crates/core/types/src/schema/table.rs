@@ -374,6 +374,14 @@ impl TableDef {
         TableDef { columns, dropped_columns, ..self.clone() }
     }
 
+    /// Returns whether the table has no column of this name, but may have had one. Only the latest dropped columns are
+    /// remembered by name.
+    pub fn may_have_dropped(&self, name: &str) -> bool {
+        self.column(name).is_none()
+            && (self.dropped_columns.len() >= DROPPED_COLUMNS_MAX
+                || self.dropped_columns.iter().any(|(column, _)| column.name == name))
+    }
+
     /// Applies an `ALTER TABLE` to this definition: only the options that differ between `from` and `to` take
     /// their values from `to`, so concurrent changes to other options are kept.
     pub fn with_changes(&self, from: &TableDef, to: &TableDef) -> TableDef {

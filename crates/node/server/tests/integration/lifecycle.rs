@@ -236,7 +236,6 @@ fn restarted_node_serves_only_after_syncing_with_a_majority() {
         nodes.pop().expect("three nodes").stop().await;
         until("the other nodes mark it down", || nodes.iter().all(|n| n.view().alive.len() == 2)).await;
         ok(&nodes[0], "DROP TABLE dunlin.t").await;
-        ok(&nodes[1], create).await;
 
         hub.cut(address(3), true);
         let third = start(&hub, &disks[2], config(3, 3), 3);
@@ -248,6 +247,8 @@ fn restarted_node_serves_only_after_syncing_with_a_majority() {
         assert!(text.contains("n1 at 127.0.0.1:7001") && text.contains("n2 at 127.0.0.1:7002"), "{text}");
         hub.cut(address(3), false);
         until("the restarted node is ready", || third.readiness.not_ready_reason().is_none()).await;
+        assert_eq!(third.session().execute(insert).await.code(), Some(ErrorCode::Invalid));
+        ok(&third, create).await;
         ok(&third, insert).await;
         let rows = ok(&third, "SELECT k FROM dunlin.t USING CONSISTENCY ONE").await;
         assert!(rows.contains("new") && !rows.contains("old"), "{rows}");

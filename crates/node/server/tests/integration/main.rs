@@ -30,6 +30,7 @@ mod replicas;
 mod restore;
 mod restore_files;
 mod restore_quorum;
+mod reused_names;
 mod role_limits;
 mod roles;
 mod rollback;

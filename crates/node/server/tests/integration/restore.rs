@@ -262,9 +262,8 @@ fn deleted_rows_stay_deleted_when_a_late_node_returns() {
             ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY QUORUM WHERE p = 0").await;
             ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY QUORUM WHERE p = 1 AND c = 1").await;
             let name = remove(&nodes, "DROP TABLE").await;
-            let task = restore(&nodes[1], &name, &[]).await.expect("two of three suffice");
-            assert!(task.contains("n3 is down"), "{task}");
-            assert_rows(&nodes[0], ROWS - 3).await;
+            let refused = restore(&nodes[1], &name, &[]).await.expect_err("the third has the old table");
+            assert!(refused.contains("may not have been dropped on n3"), "{refused}");
 
             nodes.push(start(&hub, &disks[2], fast_purge_config(3), 3));
             let has_snapshot = |n: &Node| !n.store.engine().snapshots().expect("a list").is_empty();

@@ -286,6 +286,14 @@ impl MembershipState {
         self.gossip.value(host, name).is_some_and(|theirs| theirs[..] == *digest)
     }
 
+    /// Returns whether `host` has gossiped that it has applied the schema change with this stamp.
+    pub(crate) fn has_applied(&self, host: HostId, change: SchemaStamp) -> bool {
+        // Digests sort as their versions do.
+        self.gossip
+            .value(host, key::SCHEMA_DIGEST)
+            .is_some_and(|theirs| theirs[..] >= schema_digest(change)[..])
+    }
+
     /// Returns whether `host` gossips the same as this node under the key `name`.
     pub(crate) fn agrees_on(&self, host: HostId, name: &str) -> bool {
         self.gossip.value(host, name) == self.gossip.value(self.me(), name)
