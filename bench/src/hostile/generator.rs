@@ -61,9 +61,9 @@ pub(super) fn setup() -> Vec<String> {
                    n list<decimal>, w frozen<list<wide>>, PRIMARY KEY (k, c))";
     let mut all = vec![
         format!("CREATE TYPE dunlin.wide ({} int)", "f".repeat(255)),
-        format!("CREATE TABLE dunlin.h {columns}"),
+        format!("CREATE TABLE dunlin.h {columns} WITH conflicts = 'last_write_wins'"),
         format!("CREATE TABLE dunlin.siblings {columns} WITH conflicts = 'siblings'"),
-        format!("CREATE TABLE dunlin.written {columns}"),
+        format!("CREATE TABLE dunlin.written {columns} WITH conflicts = 'last_write_wins'"),
         "CREATE INDEX ON dunlin.h (i)".to_owned(),
     ];
     let many: String = (0..100).map(|n| format!(", c{n} text")).collect();

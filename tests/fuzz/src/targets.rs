@@ -388,8 +388,10 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let definitions = [
         "CREATE KEYSPACE dunlin WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}",
         "CREATE KEYSPACE ks WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}",
-        "CREATE TABLE t (k text PRIMARY KEY, v blob, m map<int, text>, s set<text>, l list<int>)",
-        "CREATE TABLE ks.t (k text, c int, d int, s int STATIC, v text, PRIMARY KEY (k, c, d))",
+        "CREATE TABLE t (k text PRIMARY KEY, v blob, m map<int, text>, s set<text>, l list<int>) \
+         WITH conflicts = 'last_write_wins'",
+        "CREATE TABLE ks.t (k text, c int, d int, s int STATIC, v text, PRIMARY KEY (k, c, d)) \
+         WITH conflicts = 'last_write_wins'",
         "CREATE TABLE n (k int PRIMARY KEY, v counter)",
     ];
     let mut schema = Schema::default();

@@ -262,9 +262,10 @@ fn a_copy_adds_missing_siblings_and_only_a_repair_removes_any() {
     migration.run("copy", 0, &["in 1 row, no sibling had the latest value of every column"]);
     migration.compare("SELECT * FROM t", 2);
 
-    migration
-        .target
-        .run("DROP TABLE t; CREATE TABLE t (k int, c int, s int STATIC, a int, b int, PRIMARY KEY (k, c))");
+    migration.target.run(
+        "DROP TABLE t; CREATE TABLE t (k int, c int, s int STATIC, a int, b int, PRIMARY KEY (k, c)) \
+         WITH conflicts = 'last_write_wins'",
+    );
     migration.run("copy", 1, &["it needs conflicts = 'siblings'"]);
 }
 

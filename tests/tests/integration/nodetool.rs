@@ -188,7 +188,10 @@ fn hint_sstable_and_log_subcommands_work() {
     assert!(tables.contains("dunlin.kv") && tables.contains("SSTable count"), "{tables}");
     assert!(stdout_of(&cluster, &["tablestats", "dunlin.kv"]).contains("dunlin.kv"));
     assert!(nodetool_err(&cluster, &["tablestats", "dunlin", "none"]).contains("unknown table"));
-    query(&cluster, "CREATE TABLE wide (p text, q int, c int, PRIMARY KEY ((p, q), c))");
+    query(
+        &cluster,
+        "CREATE TABLE wide (p text, q int, c int, PRIMARY KEY ((p, q), c)) WITH conflicts = 'last_write_wins'",
+    );
     for c in 0..5 {
         query(
             &cluster,

@@ -10,8 +10,9 @@ use rusqlite::{Connection, OptionalExtension};
 use std::error::Error;
 use std::ops::Bound;
 
-const DUNLIN_SCHEMA: &str =
-    "CREATE TABLE IF NOT EXISTS example_messages (room text, seq int, body text, PRIMARY KEY (room, seq))";
+const DUNLIN_SCHEMA: &str = "
+    CREATE TABLE IF NOT EXISTS example_messages (room text, seq int, body text, PRIMARY KEY (room, seq))
+    WITH conflicts = 'last_write_wins'";
 const SQLITE_SCHEMA: &str = "
     PRAGMA journal_mode = WAL;
     CREATE TABLE IF NOT EXISTS messages (room TEXT NOT NULL, seq INTEGER NOT NULL, body TEXT, PRIMARY KEY (room, seq));

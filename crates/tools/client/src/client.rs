@@ -202,7 +202,7 @@ impl Client {
     }
 
     /// Adds elements to a set, entries to a map, or values to the end of a list. The column must not be frozen.
-    /// In a `last_write_wins` table, concurrent additions merge.
+    /// Concurrent additions merge.
     ///
     /// # Examples
     ///

@@ -161,15 +161,16 @@ fn create_tables(cluster: &LocalCluster) {
                   v vector<int, 2>, PRIMARY KEY (k, c))";
     let scalars = "(k uuid PRIMARY KEY, a ascii, b bigint, c blob, d boolean, e date, f double, g duration, h float, \
                    i inet, j smallint, l time, m timestamp, n timeuuid, o tinyint, p varint)";
-    let readings = format!(" AND compaction = 'time_window' AND default_time_to_live = {TWENTY_YEARS}");
     let latest = " AND conflicts = 'last_write_wins'";
+    let readings =
+        format!("{latest} AND compaction = 'time_window' AND default_time_to_live = {TWENTY_YEARS}");
     for (name, columns, options) in [
         ("carts", "(k text PRIMARY KEY, v text)", " AND conflicts = 'siblings'"),
         ("wide", "(k int PRIMARY KEY, a text, b decimal)", latest),
         (
             "events",
             "(a int, b text, c int, s text STATIC, v text, PRIMARY KEY ((a, b), c))",
-            " AND CLUSTERING ORDER BY (c DESC)",
+            " AND CLUSTERING ORDER BY (c DESC) AND conflicts = 'last_write_wins'",
         ),
         ("last_write_wins", nested, latest),
         ("siblings", nested, " AND conflicts = 'siblings'"),

@@ -44,13 +44,10 @@ pub fn conflict_mode(create: &CreateTable, protocol: ClientProtocol) -> Result<C
     // Applications written for Cassandra rely on timestamps, cheap range deletions and one row per key.
     let is_for_cassandra =
         protocol == ClientProtocol::Native || create.is_compact || create.options.iter().any(is_cassandras);
-    let is_clustered = create.primary_keys.iter().any(|key| !key.clustering.is_empty());
-    // Concurrent changes to a collection or counter merge by element, and need no siblings.
-    let has_elements = create.columns.iter().any(|column| {
-        column.type_name.is_multi_cell() || column.type_name == TypeName::Scalar(ColumnType::Counter)
-    });
-    let has_siblings = !(is_for_cassandra || is_clustered || has_elements);
-    Ok(if has_siblings { ConflictMode::Siblings } else { ConflictMode::LastWriteWins })
+    // Paxos decides each increment of such a table, so none is lost.
+    let has_counters =
+        create.columns.iter().any(|column| column.type_name == TypeName::Scalar(ColumnType::Counter));
+    Ok(if is_for_cassandra || has_counters { ConflictMode::LastWriteWins } else { ConflictMode::Siblings })
 }
 
 impl Planner<'_> {

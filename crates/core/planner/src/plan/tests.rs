@@ -245,7 +245,8 @@ fn invalid_statements_get_descriptive_errors() {
     check_invalid("SELECT * FROM kv WHERE key = ''", "key length must be 1 to 65535 bytes, got 0");
     check_invalid(
         "INSERT INTO kv (key, value) VALUES ('x', 'y') USING TIMESTAMP 1",
-        "TIMESTAMP requires a last_write_wins table, but kv keeps siblings: use CONTEXT",
+        "TIMESTAMP requires a last_write_wins table, but kv keeps siblings: use CONTEXT, or create the table \
+         WITH conflicts = 'last_write_wins'",
     );
     let lww = "CONTEXT and AFTER require a siblings table, but lww uses last_write_wins";
     check_invalid("DELETE FROM lww USING CONTEXT 'x' WHERE k = 1", lww);

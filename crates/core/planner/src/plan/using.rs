@@ -163,7 +163,8 @@ pub(super) fn check_conflict_mode(using: &UsingOptions, table: &TableDef) -> Pla
     let name = Quoted(&table.name);
     match table.conflicts {
         ConflictMode::Siblings if using.timestamp_us.is_some() => Err(invalid(format!(
-            "TIMESTAMP requires a last_write_wins table, but {name} keeps siblings: use CONTEXT"
+            "TIMESTAMP requires a last_write_wins table, but {name} keeps siblings: use CONTEXT, or create the \
+             table WITH conflicts = 'last_write_wins'"
         ))),
         ConflictMode::LastWriteWins if using.context.is_some() || using.after.is_some() => Err(invalid(
             format!("CONTEXT and AFTER require a siblings table, but {name} uses last_write_wins"),

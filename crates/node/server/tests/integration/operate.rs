@@ -351,7 +351,9 @@ fn explain_reports_each_replica_of_a_key() {
 fn composite_and_clustered_keys_are_parsed_and_shown() {
     run(async {
         let (_, nodes) = cluster(3).await;
-        ok(&nodes[0], "CREATE TABLE dunlin.chat (a text, b bigint, c int, PRIMARY KEY ((a, b), c))").await;
+        let columns = "a text, b bigint, c int, PRIMARY KEY ((a, b), c)";
+        ok(&nodes[0], &format!("CREATE TABLE dunlin.chat ({columns}) WITH conflicts = 'last_write_wins'"))
+            .await;
         let rows = (0..600).map(|c| format!("INSERT INTO dunlin.chat (a, b, c) VALUES ('x:y', -1, {c});"));
         ok(&nodes[0], &format!("BEGIN BATCH USING CONSISTENCY ALL {} APPLY BATCH", String::from_iter(rows)))
             .await;

@@ -337,7 +337,7 @@ fn restore_stops_if_a_later_deletion_is_purged_after_its_start() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let nodes = start_cluster(&hub, &disks, fast_purge_config).await;
-        fill(&nodes[0], "").await;
+        fill(&nodes[0], "WITH conflicts = 'last_write_wins'").await;
         let name = remove(&nodes, "TRUNCATE").await;
         let request = RestoreParams { name, table: "dunlin.t".to_owned(), ..RestoreParams::default() };
         let prepared = TableRestore::prepare(calls_of(&nodes[0]), &request).await.expect("nothing is purged");
@@ -357,7 +357,7 @@ fn batch_of_a_backup_is_rejected_once_a_deletion_since_its_start_may_be_purged()
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let nodes = start_cluster(&hub, &disks, fast_purge_config).await;
-        fill(&nodes[0], "WITH gc_grace_seconds = 0").await;
+        fill(&nodes[0], "WITH conflicts = 'last_write_wins' AND gc_grace_seconds = 0").await;
         let records = stored_records(&nodes[0]).await;
         let load = async |started| {
             let body = RecordBatch::encode(&records);
@@ -385,7 +385,7 @@ fn check_of_a_batch_holds_purging_off_for_the_margin_however_often_the_table_is_
             config
         };
         let nodes = start_cluster(&hub, &disks, configure).await;
-        fill(&nodes[0], "WITH gc_grace_seconds = 0").await;
+        fill(&nodes[0], "WITH conflicts = 'last_write_wins' AND gc_grace_seconds = 0").await;
         let table = nodes[0].view().schema.shared_table("dunlin", "t").cloned().expect("the table");
         let latest =
             || nodes.iter().map(|node| node.ranges.read(|states| states.latest_horizon(table.id))).max();
@@ -406,7 +406,7 @@ fn restore_writes_nothing_while_most_owners_do_not_report_their_horizons() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
-        fill(&nodes[0], "").await;
+        fill(&nodes[0], "WITH conflicts = 'last_write_wins'").await;
         snapshot(&nodes[0]).await;
         for node in nodes.split_off(1) {
             stop(node).await;
@@ -428,7 +428,7 @@ fn stale_snapshots_are_not_used() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
-        fill(&nodes[0], "").await;
+        fill(&nodes[0], "WITH conflicts = 'last_write_wins'").await;
         nodes[2].ranges.apply(table_id(&nodes[2]), RangeEvent::Corrupted(&[TokenRange::ALL]));
         let name = remove(&nodes, "DROP TABLE").await;
         let task = restore(&nodes[2], &name, &[]).await.expect("two of three suffice");
@@ -452,7 +452,7 @@ fn stale_snapshots_are_not_used() {
 
 /// Takes a snapshot on the third node, purges two rows under a short grace period, and takes one on the others.
 async fn snapshot_around_a_purge(nodes: &[Arc<Node>]) {
-    fill(&nodes[0], "").await;
+    fill(&nodes[0], "WITH conflicts = 'last_write_wins'").await;
     snapshot(&nodes[2]).await;
     ok(&nodes[0], "ALTER TABLE dunlin.t WITH gc_grace_seconds = 0").await;
     ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE p = 2").await;
@@ -510,7 +510,7 @@ fn rows_reach_their_owners_after_a_join_and_a_rename() {
         let hub = Arc::new(Hub::default());
         let mut nodes = vec![start(&hub, &MemFs::new(), config(1, 1), 1)];
         until("one node", || is_converged(&nodes, 1)).await;
-        fill(&nodes[0], "").await;
+        fill(&nodes[0], "WITH conflicts = 'last_write_wins'").await;
         // More than one page.
         for c in 2..8 {
             let value = "v".repeat(400_000);
@@ -542,7 +542,7 @@ fn restore_is_rejected_after_a_node_has_left_until_its_part_is_copied() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), [MemFs::new(), MemFs::new()]);
         let mut nodes = start_cluster(&hub, &disks, |i| config(i, 1)).await;
-        fill(&nodes[0], "").await;
+        fill(&nodes[0], "WITH conflicts = 'last_write_wins'").await;
         let name = remove(&nodes, "TRUNCATE").await;
         let dead = nodes[1].host();
         stop(nodes.pop().expect("the second")).await;
@@ -568,7 +568,7 @@ fn automatic_snapshot_of_another_cluster_is_rejected() {
         let nodes = disks.each_ref().map(|disk| start(&Arc::new(Hub::default()), disk, config(1, 1), 1));
         let (source, target) = nodes.split_at(1);
         until("two clusters", || is_converged(source, 1) && is_converged(target, 1)).await;
-        fill(&source[0], "").await;
+        fill(&source[0], "WITH conflicts = 'last_write_wins'").await;
         let name = remove(source, "TRUNCATE").await;
         let directory = format!("snapshots/{name}");
         copy_tree((&disks[0], &directory), (&disks[1], &directory));

@@ -150,7 +150,7 @@ fn later_deletion_that_was_purged_stops_a_load_although_a_replica_is_down() {
 
 /// Fills `dunlin.t` with enough data for three slices, and truncates it. Returns the snapshot and the number of rows.
 async fn truncate_large_table(nodes: &[Arc<Node>]) -> (String, usize) {
-    fill(&nodes[0], "WITH compression = 'none'").await;
+    fill(&nodes[0], "WITH conflicts = 'last_write_wins' AND compression = 'none'").await;
     let value = "v".repeat(40_000);
     for p in 100..130 {
         let insert =

@@ -22,7 +22,8 @@ const NOW: Micros = Micros(10);
 /// Statements that define a table, store a row, and change it.
 const SCRIPT: [&str; 7] = [
     "CREATE KEYSPACE dunlin WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}",
-    "CREATE TABLE t (k int, c int, s int STATIC, d decimal, m map<uuid, int>, l list<int>, PRIMARY KEY (k, c))",
+    "CREATE TABLE t (k int, c int, s int STATIC, d decimal, m map<uuid, int>, l list<int>, PRIMARY KEY (k, c)) \
+         WITH conflicts = 'last_write_wins'",
     "INSERT INTO t (k, c, s, d, m) VALUES (1, 1, 1, 1.5, {550e8400-e29b-41d4-a716-446655440000: 1})",
     "INSERT INTO t (k, c) VALUES (1, 1) IF NOT EXISTS",
     "UPDATE t SET s += 1, d += 1, l += [1], l[0] = 2 WHERE k = 1 AND c = 1 IF d > 1 AND l[0] IN (null, 1)",

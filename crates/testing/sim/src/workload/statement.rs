@@ -124,8 +124,9 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
     }
     // The default grace period outlasts the run; a logged batch that is older would not be replayed.
     statements.extend(options.table.atomic_batches.then(|| clustered(BATCHES_TABLE, "v text", mode)));
+    let latest = format!("conflicts = 'last_write_wins' AND {grace}");
     statements
-        .extend(options.table.reinserts.then(|| clustered(REINSERTED_TABLE, "old text, new text", grace)));
+        .extend(options.table.reinserts.then(|| clustered(REINSERTED_TABLE, "old text, new text", latest)));
     statements.extend(options.table.alters.then(|| table(ALTERED_TABLE, "v text")));
     statements
         .extend(options.collections.into_iter().flat_map(|table| element_text::schema(table, conflicts)));

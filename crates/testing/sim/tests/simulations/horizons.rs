@@ -177,7 +177,8 @@ fn replica_with_a_row_that_may_precede_a_reset_neither_serves_nor_deletes_it() {
 fn no_hint_acknowledges_an_element_while_a_fold_may_lie_in_the_future() {
     const ADD: &str = "UPDATE ks.s USING CONSISTENCY ANY SET s = s + {1} WHERE k = 'a'";
     script::run(SimOptions { repair_interval_s: 0, ..trusting(4) }, "'dc1': 3", |script| async move {
-        script.execute(0, "CREATE TABLE ks.s (k text PRIMARY KEY, s set<int>)").await;
+        let create = "CREATE TABLE ks.s (k text PRIMARY KEY, s set<int>) WITH conflicts = 'last_write_wins'";
+        script.execute(0, create).await;
         let owners = script.owners(0);
         let outsider = (0..4).find(|machine| !owners.contains(machine)).expect("three of four are owners");
         script.set_filter(|envelope| !matches!(envelope.request, ReplicaRequest::Merge(_)));

@@ -224,7 +224,8 @@ fn an_export_warns_of_rows_that_outlive_their_values() {
     run(
         host,
         "CREATE TYPE pair (a int, b int);
-         CREATE TABLE t (k int, c int, s int STATIC, v int, p pair, tags set<int>, PRIMARY KEY (k, c));",
+         CREATE TABLE t (k int, c int, s int STATIC, v int, p pair, tags set<int>, PRIMARY KEY (k, c))
+         WITH conflicts = 'last_write_wins';",
     );
     let permanent = "1 row without a TTL would expire with the last value";
     let expiring = "values of 1 row expire";

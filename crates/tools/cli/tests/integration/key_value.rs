@@ -119,7 +119,7 @@ fn get_shows_several_keys_and_their_renewed_ttls() {
 
     execute(
         &node,
-        "CREATE TABLE t (k int PRIMARY KEY, v int, s set<int>); \
+        "CREATE TABLE t (k int PRIMARY KEY, v int, s set<int>) WITH conflicts = 'last_write_wins'; \
          INSERT INTO t (k, v, s) VALUES (1, 1, {1}) USING TTL 9000; \
          UPDATE t USING TTL 2000 SET s = s + {2} WHERE k = 1",
     );

@@ -46,12 +46,34 @@ const CLUSTERED: &str = "CREATE TABLE t (z text, d int, c int, b int, a int, s i
 #[test]
 fn clustered_table_is_described_in_cassandras_order() {
     let def = table_after(&[CLUSTERED]).unwrap();
-    assert_eq!(def.conflicts, ConflictMode::LastWriteWins);
     let text = describe::cassandra_table(&def, false).replace("\n    ", " ");
     let expected = "CREATE TABLE dunlin.t ( b int, a int, c int, d int, s int static, v text, z text, \
          PRIMARY KEY ((b, a), c, d)\n) WITH CLUSTERING ORDER BY (c DESC, d ASC) AND";
     assert!(text.starts_with(expected), "{text}");
     assert_eq!(table_after(&[&describe::table(&def)]), Ok(def));
+}
+
+#[test]
+fn table_keeps_siblings_unless_it_has_counters_or_cassandras_options() {
+    let mode = |rest: &str| {
+        table_after(&["CREATE TYPE pair (a int)", &format!("CREATE TABLE t {rest}")]).unwrap().conflicts
+    };
+    for rest in [
+        "(k int, c int, s int STATIC, PRIMARY KEY (k, c))",
+        "(k int, c int, PRIMARY KEY (k, c)) WITH CLUSTERING ORDER BY (c DESC) AND compaction = 'time_window'",
+        "(k int PRIMARY KEY, s set<int>, l list<int>, m map<int, int>)",
+        "(k int PRIMARY KEY, p pair)",
+    ] {
+        assert_eq!(mode(rest), ConflictMode::Siblings, "{rest}");
+    }
+    for rest in [
+        "(k int, c int, n counter, PRIMARY KEY (k, c))",
+        "(k int, c int, v int, PRIMARY KEY (k, c)) WITH COMPACT STORAGE",
+        "(k int PRIMARY KEY, s set<int>) WITH bloom_filter_fp_chance = 0.1",
+        "(k int PRIMARY KEY, s set<int>) WITH compaction = {'class': 'LeveledCompactionStrategy'}",
+    ] {
+        assert_eq!(mode(rest), ConflictMode::LastWriteWins, "{rest}");
+    }
 }
 
 #[test]
@@ -188,7 +210,7 @@ fn invalid_options_have_cassandras_error_classes() {
 }
 
 #[test]
-fn only_multi_cell_columns_need_rows_and_default_to_last_write_wins() {
+fn only_multi_cell_columns_need_rows() {
     for (written, described, is_multi_cell) in [
         ("SET<varchar>", "set<text>", true),
         ("map<int, tuple<list<int>>>", "map<int, frozen<tuple<frozen<list<int>>>>>", true),
@@ -200,7 +222,6 @@ fn only_multi_cell_columns_need_rows_and_default_to_last_write_wins() {
         let def = table_after(&[&format!("CREATE TABLE t (k int PRIMARY KEY, v {written})")]).unwrap();
         assert!(describe::table(&def).contains(&format!("v {described})")), "{written}");
         assert_eq!(def.has_multi_cell_columns(), is_multi_cell);
-        assert_eq!(def.conflicts == ConflictMode::LastWriteWins, is_multi_cell);
     }
 }
 

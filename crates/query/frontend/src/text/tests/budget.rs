@@ -34,7 +34,8 @@ fn row_count(reply: &CqlReply) -> usize {
 async fn shell_with_rows(node: &TestNode) -> TestShell {
     let mut shell = TestShell::new(node);
     let columns = "k int, c int, s int STATIC, v text, l list<text>, m map<int, text>";
-    succeed(&mut shell, &format!("CREATE TABLE t ({columns}, PRIMARY KEY (k, c))")).await;
+    let create = format!("CREATE TABLE t ({columns}, PRIMARY KEY (k, c)) WITH conflicts = 'last_write_wins'");
+    succeed(&mut shell, &create).await;
     for c in 0..ROWS {
         let insert = format!("INSERT INTO t (k, c, v) VALUES (0, {c}, '{}')", "x".repeat(VALUE_BYTES));
         succeed(&mut shell, &insert).await;

@@ -146,9 +146,8 @@ fn rows_that_tie_in_order_by_stay_in_partition_order() {
 fn partitions_of_several_slices_are_read_once_by_scans_and_by_in() {
     run(async {
         let mut shell = shell().await;
-        shell
-            .check(&[("CREATE TABLE t (k int, c int, s int STATIC, v int, PRIMARY KEY (k, c))", "OK")])
-            .await;
+        let create = "CREATE TABLE t (k int, c int, s int STATIC, v int, PRIMARY KEY (k, c))";
+        shell.check(&[(&format!("{create} WITH conflicts = 'last_write_wins'"), "OK")]).await;
         for (k, rows) in [1100, 12, 600, 700, 11].into_iter().enumerate() {
             let rows = (0..rows).map(|c| c.to_string()).collect::<Vec<_>>().join(", ");
             shell.execute(&format!("UPDATE t SET s = 1, v = 1 WHERE k = {k} AND c IN ({rows})")).await;

@@ -133,7 +133,8 @@ fn parts_together_print_each_change_of_a_real_table_once() {
         });
         printed.concat().lines().map(str::to_owned).collect::<Vec<_>>()
     };
-    shell("CREATE TABLE t (k int, c int, s boolean STATIC, v set<int>, PRIMARY KEY (k, c))", "");
+    let columns = "k int, c int, s boolean STATIC, v set<int>, PRIMARY KEY (k, c)";
+    shell(&format!("CREATE TABLE t ({columns}) WITH conflicts = 'last_write_wins'"), "");
     shell("UPDATE t SET v = {1} WHERE k IN (0, 1, 2, 3, 4, 5, 6, 7, 8, 9) AND c = 0", "");
     assert_eq!(changes().len(), 3 + 10, "a reset for each part, and the rows");
     for (statement, line) in [

@@ -142,7 +142,8 @@ async fn bounds_of_a_cleared_range_may_be_exclusive_or_open() {
 fn watch_follows_a_slice_through_deletions_and_schema_changes() {
     with_client(async |client, _| {
         let columns = "room text, seq int, topic text STATIC, body text, PRIMARY KEY (room, seq)";
-        client.execute(&format!("CREATE TABLE chat ({columns}) WITH CLUSTERING ORDER BY (seq DESC)")).await?;
+        let options = "CLUSTERING ORDER BY (seq DESC) AND conflicts = 'last_write_wins'";
+        client.execute(&format!("CREATE TABLE chat ({columns}) WITH {options}")).await?;
         let chat = "chat".parse()?;
         let watch = client.watch(&chat).key("a").range(..10).wait(Duration::ZERO);
         let mut updates = watch.clone().stream();
@@ -194,7 +195,7 @@ fn watch_follows_a_slice_through_deletions_and_schema_changes() {
 fn every_read_says_when_a_row_expires() {
     with_client(async |client, _| {
         let columns = "k int, c int, s set<int> STATIC, u int STATIC, a int, b set<int>, PRIMARY KEY (k, c)";
-        client.execute(&format!("CREATE TABLE t ({columns})")).await?;
+        client.execute(&format!("CREATE TABLE t ({columns}) WITH conflicts = 'last_write_wins'")).await?;
         for statement in [
             "UPDATE t USING TTL 1000 SET a = 1 WHERE k = 1 AND c IN (1, 2)",
             "UPDATE t USING TTL 2000 SET b = {1} WHERE k = 1 AND c = 1",
