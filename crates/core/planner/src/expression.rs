@@ -25,4 +25,3 @@ pub(crate) use json::{json_row, parsing_bytes};
 pub use tree::Expression;
 pub(crate) use typer::TypedMarker;
 pub use typer::Typer;
-pub use types::MappedAddress;

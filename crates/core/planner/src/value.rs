@@ -3,6 +3,7 @@
 
 pub mod document;
 pub mod index_term;
+pub mod json_object;
 pub mod key;
 pub mod multi_cell;
 pub mod similarity;

@@ -121,7 +121,7 @@ impl Typer<'_> {
             ("count_rows", []) => return self.count_rows(),
             ("from_json" | "fromjson", _) => {
                 let parameters = [Exactly(Type::Text)];
-                let signature = Signature(Function::FromJson(self.mapped), &parameters, 0, LikeReceiver);
+                let signature = Signature(Function::FromJson(self.protocol), &parameters, 0, LikeReceiver);
                 return self.native_call(name, &signature, arguments, expected);
             }
             _ => {}

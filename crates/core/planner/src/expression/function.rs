@@ -10,7 +10,8 @@ mod time;
 use super::cost::{self, is_exact};
 use super::inputs::Environment;
 use super::json::{self, cassandra_text};
-use super::types::{MappedAddress, is_meaningless, is_number, is_text};
+use super::types::{is_meaningless, is_number, is_text};
+use crate::ClientProtocol;
 use crate::error::{PlanResult, function_failure, invalid, too_large};
 use crate::meter::Meter;
 use crate::value::{document, similarity};
@@ -55,7 +56,7 @@ pub(crate) enum NativeFunction {
     Collection(CollectionFunction),
     Similarity(Similarity),
     ToJson,
-    FromJson(MappedAddress),
+    FromJson(ClientProtocol),
     /// Takes the map of a document and a JSON pointer. Returns the JSON of that member.
     Document,
     /// Takes the times of that map's cells and a JSON pointer. Returns the latest time within that member.
@@ -184,9 +185,9 @@ impl Overload {
             (Function::MaskHash, [Some(value), algorithm @ ..]) => {
                 mask::hash(value, algorithm.iter().flatten().next())?
             }
-            (Function::FromJson(mapped), [Some(text)]) => {
+            (Function::FromJson(protocol), [Some(text)]) => {
                 environment.meter.hold(json::parsing_bytes(text))?;
-                return json::from_json(result, text, mapped, &environment.omitted)
+                return json::from_json(result, text, protocol, &environment.omitted)
                     .map_err(|error| function_failure(format!("from_json() failed: {error}")));
             }
             (Function::Reinterpret, [Some(value)]) => validate_counting(result, value, &environment.omitted)

@@ -1,7 +1,9 @@
 //! Values and rows as JSON, in the form that Cassandra reads and writes. Casts to text print values the same way.
 
-use super::types::{MappedAddress, is_meaningless, is_number};
+use super::types::{is_meaningless, is_number, parsed_scalar};
+use crate::ClientProtocol;
 use crate::error::{PlanError, PlanResult, field_position, invalid, too_large, unknown_column};
+use crate::value::json_object::{JsonMembers, JsonObject, RepeatedName};
 use bytes::{Buf, Bytes};
 use data_encoding::HEXLOWER;
 use dunlin_cql::limits::COMPUTED_ROW_BYTES_MAX;
@@ -25,14 +27,14 @@ use std::net::Ipv6Addr;
 ///
 /// # Errors
 ///
-/// Fails if the document is not a JSON object, names an unknown column, or has an invalid value.
+/// Fails if the document is not a JSON object, names an unknown column, or has an invalid value. Except in the native
+/// protocol, it also fails if it names a column, a field or a key twice.
 pub(crate) fn json_row<'a>(
     table: &'a TableDef,
     json: &[u8],
-    mapped: MappedAddress,
+    protocol: ClientProtocol,
 ) -> Result<Vec<(&'a ColumnDef, Option<Bytes>)>, PlanError> {
-    // Raw values keep all digits of a `decimal` or `varint`.
-    let object: BTreeMap<String, &RawValue> =
+    let object: JsonObject<'_> =
         first_value(json).and_then(|object| serde_json::from_str(object.get())).map_err(|error| {
             if error.is_data() {
                 invalid("INSERT JSON takes a JSON object with the names of columns as keys")
@@ -43,22 +45,31 @@ pub(crate) fn json_row<'a>(
 
     let mut row = BTreeMap::new();
     let omitted = OmittedFields::default();
-    for (key, value) in object {
+    for (key, value) in members(object, protocol).map_err(|error| invalid(error.to_string()))? {
         let name = name_of_key(&key);
         let column = table.column(&name).ok_or_else(|| {
             unknown_column(Some(table), table.columns(), &name)
                 .prefixed("JSON values map contains unrecognized column: ")
         })?;
-        let value = canonical_value(&column.ty, value.get(), mapped, &omitted).map_err(|error| {
+        let value = canonical_value(&column.ty, value.get(), protocol, &omitted).map_err(|error| {
             invalid(format!("invalid JSON value for column {} of type {}: {error}", Quoted(&name), column.ty))
         })?;
 
+        if protocol != ClientProtocol::Native && row.contains_key(&column.id) {
+            return Err(invalid(format!("the JSON names column {} twice: give it once", Quoted(&name))));
+        }
         // As in Cassandra, a key that is spelled like the column yields to any other spelling of it.
         if key != name || !row.contains_key(&column.id) {
             row.insert(column.id, (column, value));
         }
     }
     Ok(row.into_values().collect())
+}
+
+/// Returns the members of an object. Clients of the native protocol may rely on Cassandra, which keeps the last value of a
+/// repeated name.
+fn members(object: JsonObject<'_>, protocol: ClientProtocol) -> Result<JsonMembers<'_>, RepeatedName> {
+    if protocol == ClientProtocol::Native { Ok(object.into_last_members()) } else { object.into_members() }
 }
 
 /// Returns the approximate memory that splitting a document into its elements takes.
@@ -82,7 +93,7 @@ impl JsonValues {
     ///
     /// Fails if the value does not have the type, or is too large.
     pub fn parse(&self, ty: &ColumnType, json: &RawValue) -> Result<Option<Bytes>, TypeError> {
-        canonical_value(ty, json.get(), MappedAddress::Ipv6, &self.0)
+        canonical_value(ty, json.get(), ClientProtocol::Text, &self.0)
     }
 }
 
@@ -90,10 +101,10 @@ impl JsonValues {
 pub(super) fn from_json(
     ty: &ColumnType,
     json: &[u8],
-    mapped: MappedAddress,
+    protocol: ClientProtocol,
     omitted: &OmittedFields,
 ) -> Result<Option<Bytes>, TypeError> {
-    canonical_value(ty, first_value(json).map_err(malformed)?.get(), mapped, omitted)
+    canonical_value(ty, first_value(json).map_err(malformed)?.get(), protocol, omitted)
 }
 
 /// Returns the first value of a document. As in Cassandra, any text after it is ignored.
@@ -118,10 +129,10 @@ fn malformed(error: serde_json::Error) -> TypeError {
 fn canonical_value(
     ty: &ColumnType,
     json: &str,
-    mapped: MappedAddress,
+    protocol: ClientProtocol,
     omitted: &OmittedFields,
 ) -> Result<Option<Bytes>, TypeError> {
-    match unsorted_value(ty, json, mapped, omitted)? {
+    match unsorted_value(ty, json, protocol, omitted)? {
         Some(value) if !ty.is_scalar() => validate(ty, &value).map(Some),
         value => Ok(value),
     }
@@ -131,36 +142,59 @@ fn canonical_value(
 fn unsorted_value(
     ty: &ColumnType,
     json: &str,
-    mapped: MappedAddress,
+    protocol: ClientProtocol,
     omitted: &OmittedFields,
 ) -> Result<Option<Bytes>, TypeError> {
     if ty.is_scalar() || json == "null" {
-        return Ok(scalar(ty, json)?.map(|value| mapped.apply(ty, value)));
+        return Ok(scalar(ty, json)?.map(|value| parsed_scalar(protocol, ty, value)));
     }
     let unquoted: Option<String> =
         json.starts_with('"').then(|| serde_json::from_str(json)).transpose().map_err(malformed)?;
     let mut elements = Vec::new();
     let mut bytes = 0;
-    for (at, json) in element_texts(ty, unquoted.as_deref().unwrap_or(json), omitted)?.iter().enumerate() {
+    let texts = element_texts(ty, unquoted.as_deref().unwrap_or(json), protocol, omitted)?;
+    for (at, json) in texts.iter().enumerate() {
         let element =
-            unsorted_value(element_type(ty, at).unwrap_or(&ColumnType::Blob), json, mapped, omitted)
+            unsorted_value(element_type(ty, at).unwrap_or(&ColumnType::Blob), json, protocol, omitted)
                 .map_err(|error| error.in_element(ty, at))?;
         bytes += element.as_ref().map_or(0, Bytes::len);
         check_size(bytes)?;
         elements.push(element);
     }
     check_elements(ty, &elements)?;
-    Ok(Some(join_elements(ty, &elements)))
+    let value = join_elements(ty, &elements);
+    if protocol != ClientProtocol::Native {
+        check_keys(ty, &value, elements.len())?;
+    }
+    Ok(Some(value))
+}
+
+/// Fails if the value is a map, of `count` keys and values, in which two names stand for one key, as `"1"` and `"01"` do.
+fn check_keys(ty: &ColumnType, value: &Bytes, count: usize) -> Result<(), TypeError> {
+    if let ColumnType::Map(entry) = ty
+        && entry.0 != ColumnType::Text
+        && elements(ty, &validate(ty, value)?).is_some_and(|distinct| distinct.len() < count)
+    {
+        return Err(TypeError(format!(
+            "a JSON object has one {} key twice, in two spellings: give it once",
+            entry.0
+        )));
+    }
+    Ok(())
 }
 
 /// Splits an array or object into the JSON of each element of a value of type `ty`.
 fn element_texts<'a>(
     ty: &ColumnType,
     json: &'a str,
+    protocol: ClientProtocol,
     omitted: &OmittedFields,
 ) -> Result<Vec<Cow<'a, str>>, TypeError> {
     let expected = |what| TypeError(format!("expected a JSON {what}, found {}", shorten(json)));
-    let object = || serde_json::from_str::<BTreeMap<String, &RawValue>>(json).map_err(|_| expected("object"));
+    let object = || {
+        let object = serde_json::from_str(json).map_err(|_| expected("object"))?;
+        members(object, protocol).map_err(|error| TypeError(error.to_string()))
+    };
 
     match ty {
         ColumnType::Map(_) => Ok(object()?
@@ -170,13 +204,16 @@ fn element_texts<'a>(
         ColumnType::User(user) => {
             let given = object()?;
             omitted.add(user.fields.len().saturating_sub(given.len()))?;
-            let mut fields = vec![Cow::from("null"); user.fields.len()];
+            let mut fields = vec![None; user.fields.len()];
             for (key, value) in given {
                 let at =
                     field_position(user, &name_of_key(&key)).map_err(|error| TypeError(error.message))?;
-                fields[at] = value.get().into();
+                if fields[at].replace(value.get()).is_some() && protocol != ClientProtocol::Native {
+                    let name = Quoted(&user.fields[at].name);
+                    return Err(TypeError(format!("the JSON names field {name} twice: give it once")));
+                }
             }
-            Ok(fields)
+            Ok(fields.into_iter().map(|field| field.unwrap_or("null").into()).collect())
         }
         _ => {
             let array: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| expected("array"))?;

@@ -7,9 +7,10 @@
 use super::function::{NativeFunction, Overload};
 use super::tree::{AggregateCall, Expression, ExpressionNode, invalid_value};
 use super::types::{
-    MappedAddress, accepts_literal, arithmetic_type, default_type, has_own_type, is_assignable, is_castable,
-    is_number,
+    accepts_literal, arithmetic_type, default_type, has_own_type, is_assignable, is_castable, is_number,
+    parsed_scalar,
 };
+use crate::ClientProtocol;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::type_name::resolve_type;
 use dunlin_cql::syntax::lexer::shorten;
@@ -30,7 +31,7 @@ pub struct Typer<'a> {
     pub(super) schema: Option<&'a Schema>,
     pub(crate) columns: &'a [ColumnDef],
     markers: Vec<TypedMarker>,
-    pub(super) mapped: MappedAddress,
+    pub(super) protocol: ClientProtocol,
     /// Addresses of the operands of casts that change nothing. Headings leave those casts out.
     pub(super) uncast: BTreeSet<usize>,
     /// Present while a `SELECT` clause is checked.
@@ -59,8 +60,8 @@ pub(crate) type Typed = (ExpressionNode, ColumnType);
 
 impl<'a> Typer<'a> {
     /// Creates a type checker for a statement on `table`.
-    pub fn new(schema: &'a Schema, table: &'a TableDef, mapped: MappedAddress) -> Typer<'a> {
-        Typer { table: Some(table), schema: Some(schema), mapped, ..Typer::for_columns(table.columns()) }
+    pub fn new(schema: &'a Schema, table: &'a TableDef, protocol: ClientProtocol) -> Typer<'a> {
+        Typer { table: Some(table), schema: Some(schema), protocol, ..Typer::for_columns(table.columns()) }
     }
 
     /// Creates a type checker for a system table, given its columns in the order of `SELECT *`.
@@ -70,7 +71,7 @@ impl<'a> Typer<'a> {
             schema: None,
             columns,
             markers: Vec::new(),
-            mapped: MappedAddress::Ipv4,
+            protocol: ClientProtocol::Native,
             uncast: BTreeSet::new(),
             selection: None,
         }
@@ -177,7 +178,7 @@ impl<'a> Typer<'a> {
             return Ok(ExpressionNode::Constant(None));
         }
         let value = value_bytes(ty, literal.clone()).map_err(|error| invalid_value(receiver, ty, error))?;
-        Ok(ExpressionNode::Constant(Some(self.mapped.apply(ty, value))))
+        Ok(ExpressionNode::Constant(Some(parsed_scalar(self.protocol, ty, value))))
     }
 
     fn resolve(&self, name: &TypeName) -> PlanResult<ColumnType> {

@@ -1,5 +1,6 @@
 //! Cassandra's rules for the types of literals, assignments, arithmetic and casts.
 
+use crate::ClientProtocol;
 use bytes::Bytes;
 use dunlin_cql::syntax::literal::Literal;
 use dunlin_cql::syntax::term::{Operator, Term};
@@ -135,24 +136,15 @@ pub(super) fn is_castable(from: &Type, to: &Type) -> bool {
     }
 }
 
-/// Meaning of an IPv4-mapped address, such as `::ffff:192.0.2.1`, in a literal or in JSON.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MappedAddress {
-    /// Its 16 bytes, so that every stored address has a literal.
-    Ipv6,
-    /// The IPv4 address that it contains, as in Cassandra.
-    Ipv4,
-}
-
-impl MappedAddress {
-    /// Returns the meaning of a scalar of type `ty` that was parsed from text.
-    pub(super) fn apply(self, ty: &Type, value: Bytes) -> Bytes {
-        let is_mapped = |octets: [u8; 16]| Ipv6Addr::from(octets).to_ipv4_mapped().is_some();
-        match (self, ty) {
-            (MappedAddress::Ipv4, Type::Inet) if value[..].try_into().is_ok_and(is_mapped) => {
-                value.slice(12..)
-            }
-            _ => value,
+/// Returns the meaning of a scalar of type `ty` in a literal or in JSON. In the native protocol, as in Cassandra, an
+/// IPv4-mapped address such as `::ffff:192.0.2.1` is the IPv4 address that it contains. Otherwise it keeps its 16 bytes,
+/// so that every stored address has a literal.
+pub(super) fn parsed_scalar(protocol: ClientProtocol, ty: &Type, value: Bytes) -> Bytes {
+    let is_mapped = |octets: [u8; 16]| Ipv6Addr::from(octets).to_ipv4_mapped().is_some();
+    match (protocol, ty) {
+        (ClientProtocol::Native, Type::Inet) if value[..].try_into().is_ok_and(is_mapped) => {
+            value.slice(12..)
         }
+        _ => value,
     }
 }

@@ -177,7 +177,7 @@ impl PreparedWrite {
 
         // The omitted columns come first, so that the document's values replace their nulls.
         let omitted = table.columns().iter().filter(|_| !default_unset).map(|column| (column, None));
-        let given = json_row(table, document.as_bytes(), planner.session.protocol.mapped_address())?;
+        let given = json_row(table, document.as_bytes(), planner.session.protocol)?;
         let mut row = BTreeMap::new();
         for (column, value) in omitted.chain(given) {
             hold_elements(column, value.as_ref(), environment.meter)?;

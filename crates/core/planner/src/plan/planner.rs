@@ -2,7 +2,7 @@
 
 use super::wording::ErrorWording;
 use crate::error::{PlanResult, invalid, unknown_column};
-use crate::expression::{FunctionSources, MappedAddress, TypedMarker};
+use crate::expression::{FunctionSources, TypedMarker};
 use crate::schema::{is_default_table_name, system_tables};
 use crate::value::document::named_members;
 use dunlin_cql::limits::PAGE_ROWS_DEFAULT;
@@ -23,15 +23,6 @@ pub enum ClientProtocol {
     /// Cassandra's native protocol: ring tokens start at -2^63, new tables are `last_write_wins`, and reads
     /// that do not select the causal context return one row per key.
     Native,
-}
-
-impl ClientProtocol {
-    pub(super) fn mapped_address(self) -> MappedAddress {
-        match self {
-            ClientProtocol::Text => MappedAddress::Ipv6,
-            ClientProtocol::Native => MappedAddress::Ipv4,
-        }
-    }
 }
 
 /// Per-connection settings that persist between statements.

@@ -49,7 +49,7 @@ impl Planner<'_> {
         let table = self.table(&statement.table)?;
         using::check_conflict_mode(&statement.using, table)?;
 
-        let mut typer = Typer::new(self.schema, table, self.session.protocol.mapped_address());
+        let mut typer = Typer::new(self.schema, table, self.session.protocol);
         let projection = typer.projection(&statement.items, statement.json)?;
         let restrictions = Restrictions::new(table, &mut typer, &statement.relations)?;
         let vector_search =

@@ -40,7 +40,7 @@ impl Planner<'_> {
         check_clauses(&statement)?;
 
         let table = self.table(&statement.table)?;
-        let mut typer = Typer::new(self.schema, table, self.session.protocol.mapped_address());
+        let mut typer = Typer::new(self.schema, table, self.session.protocol);
         declare(&mut typer, since.as_ref(), "[since]", &ColumnType::Text)?;
         declare(&mut typer, wait.as_ref(), "[wait]", &ColumnType::Duration)?;
         markers.extend(typer.into_markers());

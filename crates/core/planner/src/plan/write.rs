@@ -81,7 +81,7 @@ impl Planner<'_> {
             _ => table.clustering_length_min(),
         };
 
-        let mut typer = Typer::new(self.schema, table, protocol.mapped_address());
+        let mut typer = Typer::new(self.schema, table, protocol);
         let (effect, restrictions) = match action {
             WriteAction::Insert { columns, values } => insert(table, &mut typer, &columns, values)?,
             WriteAction::InsertJson { document, default_unset } => {

@@ -15,6 +15,7 @@ pub(crate) use read::{latest_time, to_json};
 pub use stored::as_stored;
 pub(crate) use write::{DocumentEdit, edit};
 
+use super::json_object::leading_string;
 use crate::error::{PlanResult, invalid};
 use dunlin_cql::limits::DOCUMENT_DEPTH_MAX;
 use dunlin_cql::syntax::lexer::shorten;
@@ -23,7 +24,6 @@ use dunlin_types::TableDef;
 use dunlin_types::record::DOCUMENT_OBJECT as OBJECT;
 use dunlin_types::schema::ColumnDef;
 use serde_json::Value;
-use serde_json::value::RawValue;
 use std::borrow::Cow;
 
 const ROOT: &str = "/";
@@ -81,11 +81,7 @@ fn compact(mut json: &str) -> Cow<'_, str> {
     loop {
         let (tokens, rest) = json.split_at(json.find('"').unwrap_or(json.len()));
         out.extend(tokens.split_ascii_whitespace());
-        let Some(Ok(string)) = serde_json::Deserializer::from_str(rest).into_iter::<&RawValue>().next()
-        else {
-            return out.into();
-        };
-        let string = string.get();
+        let Some(string) = leading_string(rest) else { return out.into() };
         // A lone surrogate is no text, and stays as it is.
         match string.contains('\\').then(|| serde_json::from_str::<Value>(string)) {
             Some(Ok(text)) => out.push_str(&text.to_string()),

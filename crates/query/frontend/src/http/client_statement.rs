@@ -8,6 +8,7 @@ use dunlin_cql::syntax::statement::{SessionStatement, Since};
 use dunlin_cql::text::reply::SharedText;
 use dunlin_planner::expression::JsonValues;
 use dunlin_planner::operation::WriteOperation;
+use dunlin_planner::value::json_object::{JsonMembers, JsonObject};
 use dunlin_planner::{Operation, SessionState};
 use dunlin_query::QueryError;
 use dunlin_types::display::format_count;
@@ -41,7 +42,8 @@ impl HttpStatement for ClientStatement {
     fn values(&self, markers: &[ColumnSpec]) -> Result<Cow<'_, [BoundValue]>, QueryError> {
         let malformed = |_| invalid("values must be an array, or an object with the names of the markers");
         Ok(Cow::Owned(if self.values.starts_with(b"{") {
-            by_name(markers, serde_json::from_slice(&self.values).map_err(malformed)?)?
+            let object: JsonObject<'_> = serde_json::from_slice(&self.values).map_err(malformed)?;
+            by_name(markers, object.into_members().map_err(|error| invalid(format!("in values, {error}")))?)?
         } else {
             by_position(markers, serde_json::from_slice(&self.values).map_err(malformed)?)?
         }))
@@ -102,10 +104,7 @@ fn by_position(markers: &[ColumnSpec], values: Vec<&RawValue>) -> Result<Vec<Bou
 }
 
 /// Decodes each value once, however many markers have its name.
-fn by_name(
-    markers: &[ColumnSpec],
-    values: BTreeMap<String, &RawValue>,
-) -> Result<Vec<BoundValue>, QueryError> {
+fn by_name(markers: &[ColumnSpec], values: JsonMembers<'_>) -> Result<Vec<BoundValue>, QueryError> {
     let mut named = BTreeMap::<&str, (&ColumnSpec, Option<BoundValue>)>::new();
     for marker @ ColumnSpec { name, ty } in markers {
         let first = &named.entry(name).or_insert((marker, None)).0.ty;

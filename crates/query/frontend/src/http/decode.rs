@@ -5,6 +5,7 @@ use super::request::{TableRequest, parse_value};
 use super::session::RequestExecutor;
 use bytes::Bytes;
 use dunlin_planner::expression::JsonValues;
+use dunlin_planner::value::json_object::JsonObject;
 use dunlin_query::LONG_BYTES;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::{ColumnDef, ColumnType};
@@ -13,7 +14,6 @@ use mediatype::names::{APPLICATION, JSON};
 use mediatype::{MediaType, Name};
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The type of a body that has the value in JSON, for clients that encode every body. `application/json` cannot mean that,
@@ -125,7 +125,7 @@ impl JsonDecoder<'_> {
             return Ok(vec![BoundValue::Value(self.value(only, json)?.ok_or_else(null)?)]);
         }
 
-        let mut members: BTreeMap<String, &RawValue> = parse(json.get().as_bytes())?;
+        let mut members = parse::<JsonObject<'_>>(json.get().as_bytes())?.into_members()?;
         let row = columns
             .iter()
             .map(|column| bound(column, members.remove(&column.name).unwrap_or(RawValue::NULL)));

@@ -2,6 +2,7 @@
 
 use super::response::{self, HttpResponse, add_header};
 use crate::text::reply::error_fields;
+use dunlin_planner::value::json_object::RepeatedName;
 use dunlin_query::QueryError;
 use dunlin_types::ErrorCode;
 use dunlin_types::error::WriteApplied;
@@ -24,6 +25,12 @@ pub(super) struct HttpProblem {
 impl From<QueryError> for HttpProblem {
     fn from(error: QueryError) -> HttpProblem {
         HttpProblem { status: status_of(error.code), error, is_recorded: false }
+    }
+}
+
+impl From<RepeatedName> for HttpProblem {
+    fn from(error: RepeatedName) -> HttpProblem {
+        HttpProblem::invalid(error.to_string())
     }
 }
 

@@ -3,11 +3,10 @@
 use super::names::find_name;
 use anyhow::{anyhow, bail, ensure};
 use dunlin_cql::syntax::lexer::shorten;
+use dunlin_planner::value::json_object::JsonObject;
 use dunlin_types::display::listed;
 use memchr::memchr_iter;
 use serde::de::IgnoredAny;
-use serde_json::value::RawValue;
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Returns the range of each of the `names` in a line. That of a null or missing member is empty.
@@ -23,12 +22,12 @@ pub fn member_spans(line: &[u8], names: &[String], skips_unknown: bool) -> anyho
     Ok(members(line, names, skips_unknown)?.into_iter().map(|json| json.map_or(0..0, span)).collect())
 }
 
-/// Parses an object. Raw values keep all digits of a number.
+/// Parses an object.
 ///
 /// # Errors
 ///
 /// Fails if the text is not one JSON object.
-pub fn object(json: &[u8]) -> anyhow::Result<BTreeMap<String, &RawValue>> {
+pub fn object(json: &[u8]) -> anyhow::Result<JsonObject<'_>> {
     serde_json::from_slice(json).map_err(|error| {
         if error.is_data() {
             anyhow!("expected a JSON object")
@@ -49,7 +48,7 @@ pub fn members<'j>(
     skips_unknown: bool,
 ) -> anyhow::Result<Vec<Option<&'j str>>> {
     let mut values = vec![None; names.len()];
-    for (key, value) in object(json)? {
+    for (key, value) in object(json)?.into_members()? {
         match find_name(names, &key) {
             Some(at) => {
                 ensure!(values[at].replace(value.get()).is_none(), "{} is given twice", names[at].as_ref())
@@ -124,6 +123,7 @@ mod tests {
         assert!(spans(r#"{"v": null}"#).unwrap()[2].is_empty());
         assert!(spans(r#"{"w": 1}"#).unwrap_err().starts_with("\"w\" is not one of k, Sku, v"));
         assert_eq!(spans(r#"{"k": 1, "K": 1}"#).unwrap_err(), "k is given twice");
+        assert!(spans(r#"{"k": 1, "k": 2}"#).unwrap_err().contains(r#"name "k" twice"#));
         assert_eq!(spans("[1]").unwrap_err(), "expected a JSON object");
         assert!(spans("{} {}").unwrap_err().starts_with("invalid JSON"));
     }

@@ -15,6 +15,7 @@ use dunlin_client::TableSchema;
 use dunlin_cql::Literal;
 use dunlin_cql::syntax::lexer::shorten;
 use dunlin_cql::system::MEMBERS_COLUMN;
+use dunlin_planner::value::json_object::JsonObject;
 use dunlin_types::display::{format_count, listed};
 use std::collections::BTreeSet;
 use tokio::io::AsyncRead;
@@ -222,7 +223,7 @@ fn json_mapping(copy: &CopyStatement, schema: &TableSchema, head: &[FileRecord])
     let known = if copy.columns.is_empty() { CopyColumn::all_of(schema) } else { fields.clone() };
     let headings = Vec::from_iter(known.iter().map(CopyColumn::heading));
     let (mut unknown, mut has_known_object) = (BTreeSet::new(), false);
-    for members in head.iter().flat_map(|record| object(&record.raw)) {
+    for members in head.iter().flat_map(|record| object(&record.raw)).map(JsonObject::into_last_members) {
         let mut is_known = true;
         for name in members.keys() {
             match find_name(&headings, name).map(|at| &known[at]) {

@@ -71,7 +71,7 @@ pub fn json_value(format: &FileFormat, ty: &ColumnType, json: &str) -> anyhow::R
         _ if json == "null" => return Ok(None),
         (Some(b'"'), _) => return string_value(format, ty, &serde_json::from_str::<String>(json)?).map(Some),
         (Some(b'{'), ColumnType::Map(entry)) => {
-            let entries = object(json.as_bytes())?.into_iter().flat_map(|(key, value)| {
+            let entries = object(json.as_bytes())?.into_members()?.into_iter().flat_map(|(key, value)| {
                 [string_value(format, &entry.0, &key).map(Some), json_value(format, &entry.1, value.get())]
             });
             return nested(ty, entries);

@@ -122,3 +122,33 @@ fn mapped_address_is_shortened_only_in_text_over_the_native_protocol() {
         assert_eq!(key_of(ClientProtocol::Text, statement, &[]), mapped, "{statement}");
     }
 }
+
+#[test]
+fn json_names_a_column_or_key_twice_only_over_the_native_protocol() {
+    let mut schema = schema();
+    define(
+        &mut schema,
+        "CREATE TABLE shapes (k int PRIMARY KEY, m map<int, int>, l list<frozen<map<text, int>>>)",
+    );
+    for insert in [
+        r#"JSON '{"k": 1, "k": 2}'"#,
+        r#"JSON '{"k": 1, "K": 2}'"#,
+        r#"JSON '{"k": 1, "m": {"1": 1, "1": 2}}'"#,
+        r#"JSON '{"k": 1, "m": {"1": 1, "01": 2}}'"#,
+        r#"JSON '{"k": 1, "m": "{\"1\": 1, \"1\": 2}"}'"#,
+        r#"(k, l) VALUES (1, from_json('[{"x": 1, "x": 2}]'))"#,
+    ] {
+        let plan = |protocol| {
+            let session = SessionState { protocol, ..SessionState::default() };
+            let statement = parse_with_markers(&format!("INSERT INTO shapes {insert}")).unwrap();
+            PreparedStatement::new(statement, &schema, &session)?.bind(
+                &[],
+                &schema,
+                &session,
+                &Meter::unlimited(),
+            )
+        };
+        assert!(plan(ClientProtocol::Native).is_ok(), "{insert}");
+        assert!(plan(ClientProtocol::Text).unwrap_err().message.contains("twice"), "{insert}");
+    }
+}

@@ -4,14 +4,13 @@ use super::{OBJECT, ROOT, check_depth, compact, escape_name, path_of};
 use crate::error::{PlanError, PlanResult, invalid, too_large};
 use crate::expression::{cost, parsing_bytes};
 use crate::meter::Meter;
+use crate::value::json_object::{JsonObject, RepeatedName, check_names, nesting_bytes};
 use crate::value::multi_cell::{remove_text_prefix, set_entry};
 use bytes::Bytes;
 use dunlin_cql::syntax::lexer::shorten;
 use dunlin_types::mutation::ElementOperation;
 use dunlin_types::schema::ColumnType;
-use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
-use std::fmt;
 
 /// How a value is written to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +70,10 @@ impl ElementWriter<'_> {
     /// Writes valid JSON to `path`. `is_occupied` tells whether stored members may remain there.
     fn write(&mut self, path: &mut String, json: &str, is_occupied: bool) -> PlanResult<()> {
         if !json.starts_with('{') {
+            if json.starts_with('[') && json.contains('{') {
+                self.meter.hold(nesting_bytes(json))?;
+                check_names(json).map_err(|error| repeated(path, &error))?;
+            }
             if is_occupied {
                 self.remove(path)?;
             }
@@ -78,15 +81,8 @@ impl ElementWriter<'_> {
         }
 
         self.set(path, OBJECT)?;
-        let mut members =
-            serde_json::Deserializer::from_str(json).deserialize_map(MemberList).map_err(malformed)?;
-        members.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-        if let Some(pair) = members.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            return Err(invalid(format!(
-                "an object of the document has the name {:?} twice",
-                shorten(&pair[0].0)
-            )));
-        }
+        let object: JsonObject<'_> = serde_json::from_str(json).map_err(malformed)?;
+        let members = object.into_members().map_err(|error| repeated(path, &error))?;
 
         let length = path.len();
         for (name, value) in members {
@@ -124,19 +120,8 @@ impl ElementWriter<'_> {
     }
 }
 
-/// Lists the members of an object. A map would hide that a name occurs twice.
-struct MemberList;
-
-impl<'de> Visitor<'de> for MemberList {
-    type Value = Vec<(String, &'de RawValue)>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
-        std::iter::from_fn(|| object.next_entry().transpose()).collect()
-    }
+fn repeated(path: &str, error: &RepeatedName) -> PlanError {
+    invalid(format!("at {} in the document, {error}", shorten(path)))
 }
 
 fn malformed(error: serde_json::Error) -> PlanError {

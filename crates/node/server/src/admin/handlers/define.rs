@@ -101,8 +101,7 @@ pub(super) async fn table(
 /// unchanged, with a warning if they differ, and dropped ones stay dropped. The roles are sent in the body to keep their
 /// password hashes out of URLs.
 pub(super) async fn role(node: &Arc<Node>, body: &[u8]) -> Result<DefineResponse, AdminError> {
-    let roles: Vec<SnapshotRole> = serde_json::from_slice(body)
-        .map_err(|e| AdminError::BadRequest(format!("the request body is not a valid list of roles: {e}")))?;
+    let roles: Vec<SnapshotRole> = super::body::parse(body, "list of roles")?;
     let roles: Vec<_> =
         roles.into_iter().map(import_role).collect::<Result<_, _>>().map_err(AdminError::BadRequest)?;
     let admin = &node.config.admin;

@@ -3,6 +3,7 @@
 //! [`status`] reports on the cluster, [`stats`] and [`metrics`] on counters, and [`storage`] has the operations
 //! on local data, which run as [`tasks`] if they may take hours. [`AdminRoutes`] gives each endpoint its handler.
 
+mod body;
 mod changes;
 mod config;
 mod counted_hints;

@@ -107,8 +107,7 @@ pub(super) async fn load_files(
     body: Bytes,
 ) -> Result<LoadFilesResponse, AdminError> {
     let writer = batch_writer(node, params)?;
-    let malformed = |error| AdminError::BadRequest(format!("malformed request body: {error}"));
-    let slice = off_worker(node, move |_| serde_json::from_slice(&body).map_err(malformed)).await?;
+    let slice = off_worker(node, move |_| super::body::parse(&body, "slice of a backup")).await?;
     let Some(backups) = backups else {
         let unreadable = Some("it runs in a program that reads no backups".to_owned());
         return Ok(LoadFilesResponse { unreadable, ..LoadFilesResponse::default() });

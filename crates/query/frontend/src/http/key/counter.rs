@@ -6,12 +6,11 @@ use crate::http::request::TableRequest;
 use crate::http::response::{self, HttpResponse};
 use crate::http::session::RequestExecutor;
 use crate::http::statement::{BoundStatement, WriteClauses};
+use dunlin_planner::value::json_object::JsonObject;
 use dunlin_types::TableDef;
 use dunlin_types::display::listed;
 use dunlin_types::schema::ColumnDef;
 use hyper::{Method, StatusCode};
-use serde_json::value::RawValue;
-use std::collections::BTreeMap;
 use std::num::{IntErrorKind, ParseIntError};
 
 /// Rejects what a write to a table of counters cannot do. The planner would too, but in the terms of statements.
@@ -59,10 +58,11 @@ fn amounts(table: &TableDef, body: &[u8]) -> Result<Vec<Option<i64>>, HttpProble
             "{reason}: send a JSON object with a number for any of the counters {names}"
         ))
     };
-    let mut members = BTreeMap::<String, &RawValue>::new();
+    let mut object = JsonObject::default();
     if is_object {
-        members = serde_json::from_slice(body).map_err(|error| invalid(&format!("invalid JSON: {error}")))?;
+        object = serde_json::from_slice(body).map_err(|error| invalid(&format!("invalid JSON: {error}")))?;
     }
+    let mut members = object.into_members()?;
     if members.is_empty() {
         return Err(invalid("the body names no counter"));
     }

@@ -15,6 +15,7 @@ mod large;
 mod lease;
 mod listing;
 mod many;
+mod names;
 mod numbers;
 mod query;
 
