@@ -130,7 +130,9 @@ def check_blobs():
     same(call(416, "getBlob", key, range_="bytes=256-").parsed.status, 416)
 
     write("putBlob", key, body="0xcafe", dunlin_context=before)
-    values = call(300, "getBlob", key).parsed.values
+    problem = call(409, "getBlob", key).parsed
+    same((problem.code, problem.siblings), (ProblemCode.HAS_SIBLINGS, 2))
+    values = call(300, "getBlob", key, accept="application/json").parsed.values
     same(read("getBlob", key, sibling=values.index("0xcafe")).payload.read(), b"\xca\xfe")
     write("deleteBlob", key)
     same(call(404, "getBlob", key).parsed.code, ProblemCode.NOT_FOUND)

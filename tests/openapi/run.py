@@ -117,7 +117,8 @@ def check_rows(api):
 
         if concurrent := {"kv/k": "y", "blobs/k": "0x00", "docs/k": {"a": 1}}.get(path):
             api.call(204, "PUT", path, {"Dunlin-Context": absent["context"]}, concurrent)
-            api.call(300, "GET", path)
+            api.call(300, "GET", path, AS_JSON)
+            api.call(409 if path == "blobs/k" else 300, "GET", path)
             api.call(412, "DELETE", path, {"If-Match": etag})
 
 
@@ -177,7 +178,7 @@ def generate(api, url, table, examples, directory):
     executed = [
         (entry["request"]["method"], urlsplit(entry["request"]["url"]).path)
         for entry in json.loads(report.read_text())["log"]["entries"]
-        if entry["response"]["status"] in (200, 204, 206, 300, 404, 412)
+        if entry["response"]["status"] in (200, 204, 206, 300, 404, 409, 412)
     ]
     print(f"{len(executed)} requests were executed with {table}")
     for template in TABLES[table]:

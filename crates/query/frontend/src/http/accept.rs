@@ -14,6 +14,11 @@ pub fn prefers(headers: &HeaderMap, wanted: &str, others: &[&str]) -> bool {
     weight > 0.0 && !others.iter().any(is_better)
 }
 
+/// Returns whether `Accept` names a media type with a weight above zero. A wildcard does not.
+pub(super) fn names(headers: &HeaderMap, media_type: &str) -> bool {
+    prefers(headers, media_type, &[])
+}
+
 /// Returns whether `Accept` covers a media type with a weight above zero, or has no well-formed entry.
 pub(super) fn allows(headers: &HeaderMap, media_type: &str) -> bool {
     weight_of(headers, media_type)

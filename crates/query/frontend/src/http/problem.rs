@@ -11,7 +11,7 @@ use hyper::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-const PROBLEM_JSON: &str = "application/problem+json";
+pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 
 /// The reason why a request was not successful.
 #[derive(Debug)]

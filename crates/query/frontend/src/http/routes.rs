@@ -163,7 +163,7 @@ async fn route(
     }
 
     let response = match method {
-        _ if is_read && request.names_row() => key::read(&executor, &request).await?,
+        _ if is_read && request.names_row() => key::read(&executor, &method, &request).await?,
         Method::PUT | Method::PATCH | Method::DELETE if request.names_row() => {
             key::write(&executor, &method, &request).await?
         }

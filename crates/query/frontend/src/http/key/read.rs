@@ -1,7 +1,9 @@
 //! Reading one key.
 
 use super::range::{self, RangeRequest};
-use super::representation::{CHANGED, MISSING, entity_tag, failed_condition, not_found, value_type};
+use super::representation::{
+    CHANGED, MISSING, entity_tag, failed_condition, has_siblings, not_found, value_type,
+};
 use crate::http::accept;
 use crate::http::problem::HttpProblem;
 use crate::http::request::{EntityTags, TableRequest};
@@ -12,19 +14,23 @@ use crate::http::statement::BoundStatement;
 use dunlin_cql::ReplyCell;
 use dunlin_cql::value::value_text;
 use dunlin_types::schema::ColumnType;
-use hyper::StatusCode;
 use hyper::header::{ETAG, HeaderValue, VARY};
+use hyper::{HeaderMap, Method, StatusCode};
 use std::sync::Arc;
 
 /// Responds to a `GET` or `HEAD`.
 pub(in crate::http) async fn read(
     executor: &RequestExecutor,
+    method: &Method,
     request: &TableRequest,
 ) -> Result<HttpResponse, HttpProblem> {
-    let options = ReadOptions::parse(request)?;
+    let mut options = ReadOptions::parse(method, request)?;
     let result = executor
         .read(BoundStatement::read_member("SELECT", &request.table, &request.key, &request.member))
         .await?;
+
+    // Only a read of several rows can have siblings, so no other pays for parsing `Accept` again.
+    options.rejects_siblings = result.rows.len() > 1 && !takes_siblings(&request.headers, options.media_type);
 
     let table = Arc::clone(&request.table);
     let key = key_cells(&table, &request.key);
@@ -52,6 +58,12 @@ pub(in crate::http) async fn read(
     executor.encode(result, encode).await
 }
 
+/// Returns whether a client can tell the JSON of a 300 from a value of this type. The download of a blob accepts any
+/// type, and would save that JSON as the file.
+fn takes_siblings(headers: &HeaderMap, media_type: &str) -> bool {
+    if media_type == BYTES { accept::names(headers, JSON) } else { accept::allows(headers, JSON) }
+}
+
 /// The form in which a read asks for its key, and its conditions.
 struct ReadOptions {
     /// Whether the body is the JSON of the row, rather than the value.
@@ -60,6 +72,8 @@ struct ReadOptions {
     media_type: &'static str,
     /// Whether the value is JSON, and the client does not accept that.
     rejects_value: bool,
+    /// Whether siblings are an error, rather than JSON.
+    rejects_siblings: bool,
     /// Whether the value is a member of a document.
     is_member: bool,
     /// Position of the value among the siblings.
@@ -70,7 +84,7 @@ struct ReadOptions {
 }
 
 impl ReadOptions {
-    fn parse(request: &TableRequest) -> Result<ReadOptions, HttpProblem> {
+    fn parse(method: &Method, request: &TableRequest) -> Result<ReadOptions, HttpProblem> {
         request.check_parameters(&["sibling"])?;
         let sibling: Option<usize> = request.parsed("sibling").map_err(|_| {
             HttpProblem::invalid("parameter sibling must be a position in the key's values: 0, 1, 2, ...")
@@ -80,9 +94,11 @@ impl ReadOptions {
             wants_row: sibling.is_none() && accept::prefers(headers, JSON, &[media_type]),
             media_type,
             rejects_value: media_type == JSON && !accept::allows(headers, JSON),
+            rejects_siblings: false,
             is_member: !request.member.is_empty(),
             sibling,
-            range: RangeRequest::parse(headers),
+            // Only `GET` has ranges (RFC 9110, 14.2).
+            range: RangeRequest::parse(headers).filter(|_| method == Method::GET),
             if_match: request.tags("If-Match")?,
             if_none_match: request.tags("If-None-Match")?,
         })
@@ -104,11 +120,15 @@ impl ReadOptions {
                 Ok(not_found(if self.is_member { "the member does not exist" } else { MISSING }))
             };
         }
-        if self.sibling.is_none() && (count > 1 || state.is_deleted) {
-            return row(state, StatusCode::MULTIPLE_CHOICES, body);
-        }
         if self.rejects_value {
             return Err(accept::not_acceptable("a value of this table"));
+        }
+        if self.sibling.is_none() && (count > 1 || state.is_deleted) {
+            return if self.rejects_siblings {
+                Ok(has_siblings(count, state.is_deleted))
+            } else {
+                row(state, StatusCode::MULTIPLE_CHOICES, body)
+            };
         }
         // This comes before the position is checked, so that a client can tell the end of the siblings from their change.
         if self.if_match.as_ref().is_some_and(|tags| !tags.include(state.context)) {

@@ -1,8 +1,9 @@
 //! What reads and writes of a key agree on: its media type, its entity tag, and the responses to a failed condition.
 
-use crate::http::problem::HttpProblem;
-use crate::http::response::{BYTES, HttpResponse, JSON, TEXT};
+use crate::http::problem::{HttpProblem, PROBLEM_JSON};
+use crate::http::response::{self, BYTES, HttpResponse, JSON, TEXT};
 use dunlin_types::TableDef;
+use dunlin_types::display::format_count;
 use dunlin_types::schema::ColumnType;
 use hyper::StatusCode;
 
@@ -34,4 +35,18 @@ pub(super) fn failed_condition(detail: &str) -> HttpResponse {
 
 pub(super) fn not_found(detail: &str) -> HttpResponse {
     HttpProblem::invalid(detail).with_status(StatusCode::NOT_FOUND).into_response()
+}
+
+/// Returns the response to a read of `count` siblings whose client would mistake their JSON for the value.
+pub(super) fn has_siblings(count: usize, is_deleted: bool) -> HttpResponse {
+    let detail = format!(
+        "the key has {}{}: read each with ?sibling=0 and so on, or all with Accept: application/json",
+        format_count(count as u64, "value"),
+        if is_deleted { " and a concurrent deletion" } else { "" }
+    );
+    let mut problem = HttpProblem::invalid(detail).with_status(StatusCode::CONFLICT).to_json();
+    problem["code"] = "HAS_SIBLINGS".into();
+    problem["siblings"] = count.into();
+    problem["deleted"] = is_deleted.into();
+    response::full(StatusCode::CONFLICT, PROBLEM_JSON, format!("{problem}\n").into())
 }

@@ -15,8 +15,11 @@ fn siblings_are_read_one_by_one_until_the_key_changes() {
             client.expect(204, "PUT bytes/a", &[("Dunlin-Context", "")], value).await;
         }
 
-        let conflict = client.expect(300, "GET bytes/a", &[AS_BYTES, ("Range", "bytes=0-0")], "").await;
-        assert_eq!(conflict.json()["values"], json!(["0xff01", "0xff02"]));
+        let conflict = client.expect(409, "GET bytes/a", &[AS_BYTES, ("Range", "bytes=0-0")], "").await;
+        assert_eq!(
+            (&conflict.json()["code"], &conflict.json()["siblings"]),
+            (&json!("HAS_SIBLINGS"), &json!(2))
+        );
         let unchanged = ("If-Match", conflict.header("ETag"));
         for (at, value) in [b"\xff\x01", b"\xff\x02"].iter().enumerate() {
             let sibling =
@@ -34,8 +37,38 @@ fn siblings_are_read_one_by_one_until_the_key_changes() {
 
         // A value beside a concurrent deletion is a sibling too.
         client.expect(204, "DELETE bytes/a", &conflict.context(), "").await;
-        client.get(300, "bytes/a").await;
+        assert_eq!(client.get(409, "bytes/a").await.json()["deleted"], true);
         assert_eq!(client.get(200, "bytes/a?sibling=0").await.body, "merged");
+    });
+}
+
+#[test]
+fn siblings_are_an_error_for_a_client_that_would_take_their_json_for_the_value() {
+    run(async {
+        let node = node_with_default_tables(&[]).await;
+        let mut client = TestHttpClient::connect(&node).await;
+        let paths = ["blobs/a", "kv/a", "docs/a"];
+        for path in paths {
+            for value in [r#"{"n": 1}"#, r#"{"n": 2}"#] {
+                client.expect(204, &format!("PUT {path}"), &[("Dunlin-Context", "")], value).await;
+            }
+        }
+        for (accept, statuses) in [
+            ("", [409, 300, 300]),
+            ("*/*", [409, 300, 300]),
+            ("application/*", [409, 300, 300]),
+            ("image/webp, image/*, */*;q=0.8", [409, 300, 300]),
+            ("application/octet-stream, text/plain", [409, 409, 406]),
+            ("*/*, application/json;q=0", [409, 409, 406]),
+            ("application/json, text/plain, */*", [300, 300, 300]),
+            ("application/octet-stream, application/json;q=0.5", [300, 300, 300]),
+        ] {
+            for (path, status) in paths.into_iter().zip(statuses) {
+                for method in ["GET", "HEAD"] {
+                    client.expect(status, &format!("{method} {path}"), &[("Accept", accept)], "").await;
+                }
+            }
+        }
     });
 }
 
@@ -68,6 +101,10 @@ fn range_selects_bytes_of_the_value() {
             let (range, first) = (("Range", "bytes=0-0"), client.get(200, path).await);
             let tag = first.header("ETag");
             client.expect(206, get, &[range, ("If-Range", tag)], "").await;
+            assert_eq!(
+                client.expect(200, &format!("HEAD {path}"), &[range], "").await.header("Content-Length"),
+                "10"
+            );
             client.expect(200, get, &[range, ("If-Range", &format!("W/{tag}"))], "").await;
             client.expect(200, get, &[range, ("If-Range", "Sat, 01 Jan 2000 00:00:00 GMT")], "").await;
             client.expect(304, get, &[range, ("If-None-Match", tag)], "").await;
