@@ -315,3 +315,16 @@ fn list_may_exceed_the_result_of_a_statement_but_not_the_limit_of_a_response() {
         assert_eq!(client.expect(200, "POST kv", &[], r#"{"get": []}"#).await.json(), json!({"rows": []}));
     });
 }
+
+/// Clients remove dot segments from a URL, so the manual advises these two ways to such keys.
+#[test]
+fn key_with_dot_segments_is_reached_in_a_body_or_with_encoded_slashes() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = TestHttpClient::connect(&node).await;
+        client.put("kv/alice%2F..%2Fbob", "encoded").await;
+        client.expect(204, "POST kv", &[], r#"{"put": [{"key": "..", "value": "dots"}]}"#).await;
+        let rows = client.expect(200, "POST kv", &[], r#"{"get": ["alice/../bob", "..", "bob"]}"#).await;
+        assert_eq!(rows.of_rows("values"), json!([["encoded"], ["dots"], []]));
+    });
+}
