@@ -76,7 +76,7 @@ pub(crate) struct NativeCodec {
     input: NativeInput,
     /// Present from the first request that is taken until the running ones are polled.
     turn: Option<ConnectionTurn>,
-    /// The pending parsing and planning of a large statement, or read of the schema, tagged with its stream id. No
+    /// The pending parsing and planning of a large statement, read of the schema or login, tagged with its stream id. No
     /// later request is accepted until it ends.
     planning: Option<Tagged<i16, RequestOutcome>>,
     in_flight: InFlightRequests,
@@ -234,6 +234,7 @@ impl NativeCodec {
             RequestOutcome::Planning(planning) => {
                 self.planning = Some(Tagged { tag: stream, future: planning })
             }
+            RequestOutcome::Close => state.close(),
             RequestOutcome::Data { response, access, bytes } => {
                 self.submit(state, InFlightRequest { stream, access, response }, bytes);
             }

@@ -11,9 +11,11 @@ pub enum RequestOutcome {
     Done(ResponseEnvelope),
     /// Work that may run concurrently with other requests.
     Running(BoxFuture<'static, ResponseEnvelope>),
-    /// Work on another thread, for which later requests on the connection wait: a read of the schema, or the
+    /// Work on another thread, for which later requests on the connection wait: a login, a read of the schema, or the
     /// planning of a large statement, whose keys are not known yet.
     Planning(BoxFuture<'static, RequestOutcome>),
+    /// The connection is closed without a response.
+    Close,
     /// A statement that reads or writes rows.
     Data {
         /// Future that executes the statement.
@@ -36,6 +38,7 @@ impl RequestOutcome {
                     return response.await;
                 }
                 RequestOutcome::Planning(planned) => self = planned.await,
+                RequestOutcome::Close => panic!("the connection is closed"),
             }
         }
     }

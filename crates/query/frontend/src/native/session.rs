@@ -208,6 +208,12 @@ impl NativeSession {
             return Err(NativeError::protocol("unexpected STARTUP: the connection is already initialised"));
         }
 
+        // A node that is not serving can check no login, and this is the last step at which it can say so.
+        let requires_login = self.entrance.services.requires_login();
+        if requires_login && !self.is_started {
+            self.entrance.services.check_serving().map_err(native_error)?;
+        }
+
         let option = |name: &str| options.iter().find(|o| o.0 == name).map(|(_, value)| value.as_str());
         self.identity = client_identity(option("CLIENT_ID"), self.entrance.client.peer.get());
         // The protocol has no retry-after delay: many drivers send a rejected request straight to the next node, and tools
@@ -232,7 +238,6 @@ impl NativeSession {
             self.format.compression = Some(algorithm);
         }
 
-        let requires_login = self.entrance.services.requires_login();
         if let Some(login) = self.certificate.take()
             && requires_login
             && self.entrance.services.login_by_certificate(&self.entrance.client, &login)
@@ -258,6 +263,9 @@ impl NativeSession {
 
     /// Authenticates the client. Allows one attempt per connection, so that password guessing requires many
     /// connections.
+    ///
+    /// Drivers take any error here for wrong credentials, after which some never connect to this node again. If the
+    /// password could not be checked, the connection is therefore closed instead.
     fn login(&mut self, token: Option<Bytes>) -> Result<RequestOutcome, NativeError> {
         if !std::mem::take(&mut self.awaits_credentials) {
             let message = "unexpected AUTH_RESPONSE: the server did not request credentials";
@@ -269,13 +277,16 @@ impl NativeSession {
             return Err(NativeError::new(NativeErrorKind::BadCredentials, message));
         };
         let session = self.clone();
-        Ok(RequestOutcome::Running(Box::pin(async move {
+        Ok(RequestOutcome::Planning(Box::pin(async move {
             match session.entrance.services.login(&session.entrance.client, name, password).await {
                 Ok(login) => {
                     session.user.get_or_init(|| login);
                     NativeResponse::Authenticated.into()
                 }
-                Err(rejected) => error_response(rejected),
+                Err(wrong) if wrong.code == ErrorCode::Unauthenticated => {
+                    RequestOutcome::Done(error_response(wrong))
+                }
+                Err(_) => RequestOutcome::Close,
             }
         })))
     }

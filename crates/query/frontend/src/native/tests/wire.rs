@@ -12,6 +12,7 @@ use crate::text::tests::{SUPERUSER_PASSWORD, TestNode, run};
 use bytes::{Buf, Bytes, BytesMut};
 use dunlin_native::frame::HEADER_BYTES;
 use dunlin_native::wire::{put_bytes, put_int, put_short, put_string};
+use dunlin_types::NotReadyReason;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -190,6 +191,36 @@ fn anonymous_connection_is_closed_when_logins_are_turned_on() {
         wire.send(1, QUERY, &query).await;
         assert_eq!(wire.next_response().await.unwrap().1, 0, "an error");
         assert_eq!(wire.next_response().await, None);
+    });
+}
+
+/// Python's driver never reconnects to a node that has answered `AUTH_RESPONSE` with an error.
+#[test]
+fn only_wrong_credentials_get_an_error_in_response_to_a_login() {
+    run(async {
+        let node = TestNode::start().await;
+        node.enable_authentication();
+        let (address, _drain, _) = listen(&node);
+        let (mut right, mut wrong) = (connect(address).await, connect(address).await);
+        for wire in [&mut right, &mut wrong] {
+            wire.send(0, STARTUP, &[0, 0]).await;
+            assert_eq!(wire.next_response().await.unwrap().1, 3, "AUTHENTICATE");
+        }
+        let log_in = async |wire: &mut NativeTestConnection, password: &str| {
+            let mut token = Vec::new();
+            put_bytes(&mut token, Some(format!("\0admin\0{password}").as_bytes()));
+            wire.send(0, AUTH_RESPONSE, &token).await;
+            wire.next_response().await
+        };
+        let (_, opcode, body) = log_in(&mut wrong, "wrong").await.unwrap();
+        assert_eq!((opcode, &body[..4]), (0, &[0, 0, 1, 0][..]), "bad credentials");
+
+        node.readiness().set_not_ready(NotReadyReason::Starting, "n2 is missing");
+        assert_eq!(log_in(&mut right, SUPERUSER_PASSWORD).await, None);
+        let mut early = connect(address).await;
+        early.send(0, STARTUP, &[0, 0]).await;
+        let (_, opcode, body) = early.next_response().await.unwrap();
+        assert_eq!((opcode, &body[..4]), (0, &[0, 0, 0x10, 2][..]), "is bootstrapping");
     });
 }
 
