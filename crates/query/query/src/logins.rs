@@ -6,6 +6,7 @@
 //! Permissions are looked up in the committed schema for every statement, so changes also apply to open connections. A
 //! login is valid only while the password that it used is current, or until its certificate expires.
 
+use crate::auth::secret::FileSecret;
 use crate::error::QueryError;
 use crate::services::ClientServices;
 use crate::tracked::begin_login;
@@ -38,6 +39,17 @@ enum Credential {
     Role { id: u64, password: Secret },
     /// A client certificate that names the role, and its last valid second in Unix time.
     Certificate { until_s: i64 },
+}
+
+impl Credential {
+    /// Returns the hash against which a password is checked.
+    fn stored_hash(&self) -> &[u8] {
+        match self {
+            Credential::Superuser(fingerprint) => fingerprint.as_bytes(),
+            Credential::Role { password, .. } => password.0.as_bytes(),
+            Credential::Certificate { .. } => &[],
+        }
+    }
 }
 
 impl AuthenticatedUser {
@@ -120,31 +132,34 @@ impl ClientServices {
         // A node that is not serving may have stale role definitions.
         self.check_serving()?;
 
-        let runtime = &**self.runtime();
-        let address = client.peer.get().map_or(Ipv4Addr::UNSPECIFIED.into(), SocketAddr::ip);
-        let admitted = self.throttle.admit_attempt(runtime, address, &name, &password).await;
-        let attempt = admitted.inspect_err(|error| self.backend.record_rejection(error.code))?;
-
-        let started = runtime.mono();
+        // A role that may not log in is treated as missing, so that neither the error nor the timing tells them apart.
         let schema = Arc::clone(&self.view().schema);
-        let superuser = self.superuser.get().filter(|_| name == SUPERUSER);
-        let credential = match superuser {
-            Some(secret) => secret.verify(&password.0).map(Credential::Superuser),
+        let role = schema.role(&name).filter(|role| role.login);
+        let expected = match self.superuser.get().filter(|_| name == SUPERUSER) {
+            Some(secret) => Some(Credential::Superuser(secret.fingerprint())),
             None => {
-                // A role that may not log in is treated as missing, so that neither the error nor the timing
-                // tells them apart.
-                let role = schema.role(&name).filter(|role| role.login);
-                let is_valid = self.passwords.verify(runtime, role, password).await?;
-                role.filter(|_| is_valid)
-                    .and_then(|role| Some(Credential::Role { id: role.id, password: role.password.clone()? }))
+                role.and_then(|role| Some(Credential::Role { id: role.id, password: role.password.clone()? }))
             }
         };
 
-        if let Some(credential) = credential {
+        let runtime = &**self.runtime();
+        let address = client.peer.get().map_or(Ipv4Addr::UNSPECIFIED.into(), SocketAddr::ip);
+        let stored = expected.as_ref().map_or_default(Credential::stored_hash);
+        let admitted = self.throttle.admit_attempt(runtime, address, &name, &password, stored).await;
+        let attempt = admitted.inspect_err(|error| self.backend.record_rejection(error.code))?;
+
+        let started = runtime.mono();
+        let is_valid = match &expected {
+            _ if attempt.is_known_to_fail() => false,
+            Some(Credential::Superuser(secret)) => FileSecret::fingerprint_of(&password.0) == *secret,
+            _ => self.passwords.verify(runtime, role, password).await?,
+        };
+        if let Some(credential) = expected.filter(|_| is_valid) {
             self.throttle.record_success(attempt);
             return Ok(Arc::new(AuthenticatedUser { name, credential }));
         }
 
+        self.throttle.record_failure(attempt);
         self.backend.record_rejection(ErrorCode::Unauthenticated);
         runtime.sleep(FAILED_LOGIN_DELAY.saturating_sub(runtime.mono().since(started))).await;
         Err(QueryError::not_applied(
@@ -163,7 +178,7 @@ impl ClientServices {
     ) -> Result<Option<&'s RoleDef>, QueryError> {
         let (role, is_current) = match &login.credential {
             Credential::Superuser(fingerprint) => {
-                (None, self.superuser.get().is_some_and(|secret| secret.is_current(fingerprint)))
+                (None, self.superuser.get().is_some_and(|secret| secret.fingerprint() == *fingerprint))
             }
             Credential::Certificate { until_s } => {
                 return self.certified_role(&login.name, *until_s, schema).map(Some);

@@ -45,9 +45,10 @@ async fn login(node: &Node, host: u8, user: &str, password: &str) -> (Option<Err
     (code, node.runtime.mono().since(started).as_secs())
 }
 
-/// Sends a wrong password for `admin` from each of `hosts` at once, and returns how many were checked.
+/// Sends another wrong password for `admin` from each of `hosts` at once, and returns how many were checked.
 async fn guess(node: &Node, hosts: impl Iterator<Item = u8>) -> usize {
-    let results = join_all(hosts.map(|host| login(node, host, "admin", "wrong"))).await;
+    let attempt = async |(number, host)| login(node, host, "admin", &format!("guess {number}")).await;
+    let results = join_all(hosts.enumerate().map(attempt)).await;
     assert!(results.iter().all(|(code, _)| [WRONG, LIMITED].contains(code)), "{results:?}");
     results.iter().filter(|(code, _)| *code == WRONG).count()
 }
@@ -57,8 +58,8 @@ fn abandoned_guesses_are_limited_and_so_is_the_correct_password() {
     run(async {
         let node = node_with_logins().await;
         assert_eq!(login(&node, 1, "admin", SECRET).await, (None, 0));
-        for _ in 0..100 {
-            assert_eq!(login(&node, 1, "admin", "wrong").now_or_never(), None);
+        for number in 0..100 {
+            assert_eq!(login(&node, 1, "admin", &format!("wrong {number}")).now_or_never(), None);
         }
         assert_eq!(login(&node, 1, "admin", SECRET).now_or_never(), None, "no immediate response");
         assert_eq!(login(&node, 1, "admin", SECRET).await.0, None, "the limit does not outlast the guesses");
@@ -90,12 +91,68 @@ fn guesses_from_many_addresses_are_limited_but_lock_nobody_out() {
 }
 
 #[test]
+fn outdated_passwords_do_not_lock_out_the_right_one_at_their_address() {
+    run(async {
+        let node = node_with_logins().await;
+        let outdated = async |number: usize| {
+            for _ in 0..20 {
+                assert_eq!(login(&node, 1, "admin", &format!("old {}", number % 3)).await, (WRONG, 1));
+            }
+        };
+        let current = async {
+            for _ in 0..100 {
+                node.runtime.sleep(Duration::from_millis(200)).await;
+                assert_eq!(login(&node, 1, "admin", SECRET).await, (None, 0));
+            }
+        };
+        futures::join!(join_all((0..50).map(outdated)), current);
+        node.stop().await;
+    });
+}
+
+#[test]
+fn limited_guesser_cannot_tell_which_passwords_were_rejected_before() {
+    run(async {
+        let node = node_with_logins().await;
+        assert_eq!(login(&node, 1, "admin", "mistyped").await.0, WRONG);
+        let later = async |password| {
+            node.runtime.sleep(Duration::from_millis(50)).await;
+            login(&node, 1, "admin", password).await
+        };
+        let (_, known, new) =
+            futures::join!(guess(&node, [1; 100].into_iter()), later("mistyped"), later("new"));
+        assert_eq!([known, new], [(LIMITED, 2); 2]);
+        node.stop().await;
+    });
+}
+
+#[test]
+fn rejected_password_is_accepted_once_the_role_has_it() {
+    run(async {
+        let node = node_with_logins().await;
+        let mut admin = node.session();
+        assert_eq!(admin.execute(&format!("LOGIN 'admin' '{SECRET}'")).await.code(), None);
+        for (change, outcome) in [
+            ("CREATE ROLE shop WITH PASSWORD = 'old' AND LOGIN = true", WRONG),
+            ("ALTER ROLE shop WITH PASSWORD = 'new'", None),
+            ("ALTER ROLE shop WITH LOGIN = false", WRONG),
+            ("ALTER ROLE shop WITH LOGIN = true", None),
+        ] {
+            assert_eq!(admin.execute(change).await.code(), None);
+            assert_eq!(login(&node, 1, "shop", "new").await.0, outcome, "{change}");
+        }
+        node.stop().await;
+    });
+}
+
+#[test]
 fn unknown_user_is_rejected_and_limited_like_a_known_one() {
     run(async {
         let node = node_with_logins().await;
         let mut seen = Vec::new();
         for (user, hosts) in [("admin", 1..12), ("nobody", 21..32)] {
-            let mut results = join_all(hosts.map(|host| login(&node, host, user, "wrong"))).await;
+            let attempt = async |host| login(&node, host, user, &format!("wrong {host}")).await;
+            let mut results = join_all(hosts.map(attempt)).await;
             results.sort();
             seen.push(results);
         }

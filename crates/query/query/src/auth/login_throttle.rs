@@ -6,13 +6,17 @@
 //!
 //! Two exceptions keep an attacker from locking a role out. Each address may exceed a name's limit a few times, after a
 //! delay. And a client that repeats the last successful login of its address and name is not limited at all.
+//!
+//! A password that was already rejected is no new guess, so it is neither counted nor checked again. Otherwise a client
+//! with an outdated password would lock out all others behind its proxy. Such an attempt still needs room within the
+//! limits, or a guesser could search without limit for the passwords that other clients have mistyped.
 
 use crate::error::QueryError;
 use dunlin_types::runtime::Runtime;
 use dunlin_types::schema::role::Secret;
 use dunlin_types::{MonoTime, TokenBucket};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -41,22 +45,41 @@ pub(crate) struct LoginThrottle {
 
 /// An admitted login, which counts as a failure unless it is passed to [`LoginThrottle::record_success`].
 pub(crate) struct LoginAttempt {
+    keys: AttemptKeys,
+    charge: AttemptCharge,
+}
+
+impl LoginAttempt {
+    /// Returns whether the same password was already rejected, and the right one has not changed since.
+    pub(crate) fn is_known_to_fail(&self) -> bool {
+        matches!(self.charge, AttemptCharge::KnownFailure)
+    }
+}
+
+/// What the throttle knows an attempt by.
+#[derive(Clone, Copy)]
+struct AttemptKeys {
     network: IpAddr,
     name: KeyedHash,
     password: KeyedHash,
-    charge: AttemptCharge,
+    /// The name, the password and the stored hash together, which decide the outcome.
+    guess: KeyedHash,
 }
 
 /// The limits that an attempt counts against.
 #[derive(Clone, Copy)]
 enum AttemptCharge {
+    /// None, because it repeats a success.
     Nothing,
+    /// None, because it repeats a failure.
+    KnownFailure,
     AddressAndName,
     AddressAndException,
 }
 
 impl LoginThrottle {
-    /// Waits until a login from `address` may have its password checked.
+    /// Waits until a login from `address` may have its password checked against the hash `stored`, which is empty if
+    /// the name has none.
     ///
     /// # Errors
     ///
@@ -67,18 +90,19 @@ impl LoginThrottle {
         address: IpAddr,
         name: &str,
         password: &Secret,
+        stored: &[u8],
     ) -> Result<LoginAttempt, QueryError> {
         let key = self.key.get_or_init(|| std::array::from_fn(|_| runtime.random().to_le_bytes()[0]));
-        let hash = |text: &str| *blake3::keyed_hash(key, text.as_bytes()).as_bytes();
-        let network = network_of(address);
-        let name = hash(name);
-        let password = hash(&password.0);
+        let hash = |bytes: &[u8]| *blake3::keyed_hash(key, bytes).as_bytes();
+        let (name, password) = (hash(name.as_bytes()), hash(password.0.as_bytes()));
+        let guess = hash([name, password, hash(stored)].as_flattened());
+        let keys = AttemptKeys { network: network_of(address), name, password, guess };
         let deadline = runtime.mono().after(WAIT);
         loop {
             let now = runtime.mono();
-            let charge = self.state.lock().try_charge(network, name, password, now, now >= deadline);
+            let charge = self.state.lock().try_charge(keys, now, now >= deadline);
             if let Some(charge) = charge {
-                return Ok(LoginAttempt { network, name, password, charge });
+                return Ok(LoginAttempt { keys, charge });
             }
             if now >= deadline {
                 let message = "too many failed logins from this address or for this user; retry later";
@@ -89,23 +113,25 @@ impl LoginThrottle {
     }
 
     /// Stops counting an attempt as a failure, and exempts its repetition from the limits.
-    pub(crate) fn record_success(&self, LoginAttempt { network, name, password, charge }: LoginAttempt) {
+    pub(crate) fn record_success(&self, LoginAttempt { keys, charge }: LoginAttempt) {
         let mut state = self.state.lock();
-        match charge {
-            AttemptCharge::Nothing => {}
-            AttemptCharge::AddressAndName => {
-                state.addresses.refund(network, FAILURES);
-                state.names.refund(name, FAILURES);
-            }
-            AttemptCharge::AddressAndException => {
-                state.addresses.refund(network, FAILURES);
-                state.exceptions.refund(network, EXCEPTIONS);
-            }
-        }
+        state.refund(keys, charge);
         if state.successes.len() >= ENTRIES_MAX {
             state.successes.pop_first();
         }
-        state.successes.insert((name, network), password);
+        state.successes.insert((keys.name, keys.network), keys.password);
+    }
+
+    /// Records that the password of an attempt is wrong. Of concurrent attempts with it, only the first stays counted.
+    pub(crate) fn record_failure(&self, LoginAttempt { keys, charge }: LoginAttempt) {
+        let mut state = self.state.lock();
+        if state.failures.len() >= ENTRIES_MAX {
+            // No eviction order is needed: a lost entry is only counted once more.
+            state.failures.clear();
+        }
+        if !state.failures.insert(keys.guess) {
+            state.refund(keys, charge);
+        }
     }
 }
 
@@ -124,39 +150,47 @@ struct ThrottleState {
     exceptions: FailureCounts<IpAddr>,
     /// The password of the last successful login of each name and address.
     successes: BTreeMap<(KeyedHash, IpAddr), KeyedHash>,
+    /// The guesses that were rejected.
+    failures: BTreeSet<KeyedHash>,
 }
 
 impl ThrottleState {
     /// Counts an attempt as a failure if the limits admit it. One that `has_waited` may exceed the name's limit.
-    fn try_charge(
-        &mut self,
-        network: IpAddr,
-        name: KeyedHash,
-        password: KeyedHash,
-        now: MonoTime,
-        has_waited: bool,
-    ) -> Option<AttemptCharge> {
-        // Any attempt removes the entry, so each successful login allows only one guess that is not counted.
-        if self.successes.remove(&(name, network)) == Some(password) {
+    fn try_charge(&mut self, keys: AttemptKeys, now: MonoTime, has_waited: bool) -> Option<AttemptCharge> {
+        let AttemptKeys { network, name, password, guess } = keys;
+        let is_new = !self.failures.contains(&guess);
+        // Any new guess removes the entry, so each successful login allows only one that is not counted.
+        if is_new && self.successes.remove(&(name, network)) == Some(password) {
             return Some(AttemptCharge::Nothing);
         }
 
-        if !self.addresses.has_room(network, FAILURES, now) {
+        // Anyone can exhaust the limit of a name. The exceptions keep that from locking its owner out.
+        let is_exception = !self.names.has_room(name, FAILURES, now);
+        let may_be_exception = has_waited && self.exceptions.has_room(network, EXCEPTIONS, now);
+        if !self.addresses.has_room(network, FAILURES, now) || (is_exception && !may_be_exception) {
             return None;
         }
+        if !is_new {
+            return Some(AttemptCharge::KnownFailure);
+        }
 
-        // Anyone can exhaust the limit of a name. The exceptions keep that from locking its owner out.
-        let charge = if self.names.has_room(name, FAILURES, now) {
-            self.names.add_failure(name, FAILURES, now);
-            AttemptCharge::AddressAndName
-        } else if has_waited && self.exceptions.has_room(network, EXCEPTIONS, now) {
+        self.addresses.add_failure(network, FAILURES, now);
+        Some(if is_exception {
             self.exceptions.add_failure(network, EXCEPTIONS, now);
             AttemptCharge::AddressAndException
         } else {
-            return None;
-        };
-        self.addresses.add_failure(network, FAILURES, now);
-        Some(charge)
+            self.names.add_failure(name, FAILURES, now);
+            AttemptCharge::AddressAndName
+        })
+    }
+
+    fn refund(&mut self, AttemptKeys { network, name, .. }: AttemptKeys, charge: AttemptCharge) {
+        match charge {
+            AttemptCharge::Nothing | AttemptCharge::KnownFailure => return,
+            AttemptCharge::AddressAndName => self.names.refund(name, FAILURES),
+            AttemptCharge::AddressAndException => self.exceptions.refund(network, EXCEPTIONS),
+        }
+        self.addresses.refund(network, FAILURES);
     }
 }
 

@@ -101,7 +101,7 @@ impl Passwords {
         let verify = move || matches_hash(&password, stored);
         let is_valid = compute(runtime, permit, verify).await?;
 
-        // Only successes are cached, so that every wrong guess costs a full Argon2 computation.
+        // Only successes are cached, so that every new guess costs a full Argon2 computation.
         if is_valid {
             let mut known = self.verified.lock();
             if known.len() >= CACHED_ROLES_MAX {

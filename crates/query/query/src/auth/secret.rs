@@ -50,18 +50,17 @@ impl FileSecret {
 
     /// Returns whether `candidate`, ignoring surrounding whitespace, equals the secret.
     pub fn matches(&self, candidate: &str) -> bool {
-        self.verify(candidate).is_some()
+        FileSecret::fingerprint_of(candidate) == self.fingerprint()
     }
 
-    /// Checks a secret like [`FileSecret::matches`]. Returns its fingerprint if it is correct, for
-    /// [`FileSecret::is_current`].
-    pub(crate) fn verify(&self, candidate: &str) -> Option<blake3::Hash> {
-        Some(blake3::hash(candidate.trim().as_bytes())).filter(|fingerprint| self.is_current(fingerprint))
+    /// Returns the fingerprint of the current secret.
+    pub(crate) fn fingerprint(&self) -> blake3::Hash {
+        **self.hash.load()
     }
 
-    /// Checks that the secret has not changed since it had this fingerprint.
-    pub(crate) fn is_current(&self, fingerprint: &blake3::Hash) -> bool {
-        *fingerprint == **self.hash.load()
+    /// Returns the fingerprint of the secret that `candidate` matches.
+    pub(crate) fn fingerprint_of(candidate: &str) -> blake3::Hash {
+        blake3::hash(candidate.trim().as_bytes())
     }
 }
 
