@@ -3,6 +3,7 @@
 DUNLIN_BIN_DIR names a directory with built binaries.
 """
 
+import base64
 import json
 import os
 import socket
@@ -10,6 +11,7 @@ import subprocess
 import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -20,11 +22,18 @@ from tests.support.cluster import ROOT, Failed, binaries, isolate, run, wait_unt
 
 NGINX, HAPROXY = PORTS = 8080, 8081
 NAME = "kv.example"
+PAGE = "https://shop.example"
+SECRET = "the-secret-of-the-test"
 NUMBERS = count()
 
 
+def basic(role: str, password: str) -> str:
+    return "Basic " + base64.b64encode(f"{role}:{password}".encode()).decode()
+
+
 def request(port, method, path, body=None, **headers):
-    """Returns the status and the body of a request below /v1/dunlin/."""
+    """Returns the status and the body of a request below /v1/dunlin/, by default as the superuser."""
+    headers = {"Authorization": basic("admin", SECRET), **headers}
     with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
         connection.request(method, f"/v1/dunlin/{path}", body, headers)
         response = connection.getresponse()
@@ -39,11 +48,15 @@ def expect(status, port, method, path, body=None, **headers):
 
 
 class Watch(threading.Thread):
-    """Follows the table kv, and resumes from the last id as EventSource does."""
+    """Follows the table kv, as EventSource does in a page of another origin.
+
+    It resumes from the last id after a broken connection or the end of a stream, and gives up after any other response.
+    """
 
     def __init__(self, port):
         super().__init__(daemon=True)
-        self.port, self.keys, self.resets, self.streams, self.headers = port, set(), 0, 0, {}
+        self.port, self.keys, self.resets, self.streams = port, set(), 0, 0
+        self.headers, self.fatal = {"Origin": PAGE, "Authorization": basic("admin", SECRET)}, None
         self.has_id, self.is_stopped = threading.Event(), False
         self.start()
         # A proxy that buffers the stream holds these few bytes back for longer.
@@ -54,16 +67,23 @@ class Watch(threading.Thread):
             with suppress(OSError, HTTPException), closing(HTTPConnection("127.0.0.1", self.port)) as connection:
                 connection.request("GET", "/v1/dunlin/kv?watch", headers=self.headers)
                 response = connection.getresponse()
-                if response.status == 200:
-                    self.streams += 1
-                    self.read(response)
+                found = response.status, *map(response.getheader, ("Content-Type", "Access-Control-Allow-Origin"))
+                if found != (200, "text/event-stream", PAGE):
+                    self.fatal = found
+                    return
+                self.streams += 1
+                self.read(response)
             time.sleep(0.2)
+
+    def has(self, keys: list[str]) -> bool:
+        assert not self.fatal, f"a watch on port {self.port} gave up after {self.fatal}"
+        return self.keys >= set(keys)
 
     def read(self, response):
         while (line := response.readline()).endswith(b"\n"):
             field, _, value = line.decode().strip().partition(": ")
             if field == "id":
-                self.headers = {"Last-Event-ID": value}
+                self.headers["Last-Event-ID"] = value
                 self.has_id.set()
             elif field == "data":
                 event = json.loads(value)
@@ -127,7 +147,7 @@ def survives(fault):
     await_checks()
     keys += serves(HAPROXY)
 
-    wait_until("every watch has every key", lambda: all(watch.keys >= set(keys) for watch in watches))
+    wait_until("every watch has every key", lambda: all(watch.has(keys) for watch in watches))
     assert [watch.resets for watch in watches] == [1] * len(watches), "a watch started again instead of resuming"
     assert {watch.port for watch in watches if watch.streams > 1} == set(PORTS), "no watch had to resume"
     for watch in watches:
@@ -178,9 +198,51 @@ def last_node_serves_level_one():
         assert b"UNAVAILABLE" in expect(503, port, "GET", "kv/none")
 
 
+def outdated_password_locks_nobody_out(port: int) -> None:
+    """All clients have the proxy's address. Many keep sending an old password, and one sends the right one."""
+
+    def outdated() -> None:
+        for _ in range(5):
+            expect(401, port, "GET", "kv/none", Authorization=basic("admin", f"before {port}"))
+
+    with ThreadPoolExecutor(30) as pool:
+        clients = [pool.submit(outdated) for _ in range(30)]
+        while wait(clients, timeout=0.1).not_done:
+            expect(404, port, "GET", "kv/none")
+    for client in clients:
+        client.result()
+
+
+def watches_outlast_an_outage(local: list[str | Path]) -> None:
+    """Starts a second node for a quorum, kills both, and starts all three."""
+    run(*local, "start", "n2")
+    await_checks()
+    wait_until("nginx finds a quorum", lambda: request(NGINX, "GET", "kv/none")[0] == 404)
+    watches = [Watch(port) for port in PORTS]
+    for node in "n1", "n2":
+        run(*local, "stop", "--kill", "--no-wait", node)
+    # Long enough for both proxies to go from failed connections to having no node at all.
+    time.sleep(6)
+    for port in PORTS:
+        assert request(port, "GET", "kv?watch")[0] in (502, 503), "only a watch that resumes gets a stream"
+        assert request(port, "PUT", "kv/none", "x", **{"Last-Event-ID": "a"})[0] in (502, 503)
+
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(lambda node: run(*local, "start", node), ("n1", "n2", "n3")))
+    wait_until("a write succeeds", lambda: request(9040, "PUT", "kv/later", "x")[0] == 204)
+    wait_until("every watch has the key", lambda: all(watch.has(["later"]) for watch in watches))
+    assert [watch.resets for watch in watches] == [1] * len(watches), "a watch started again instead of resuming"
+
+
 def main(directory):
     local = [binaries() / "dunlin", "local", "--dir", directory / "cluster"]
     environment = {**os.environ, "DUNLIN_ADMIN__NAMES": NAME, "DUNLIN_NODE__MEMORY": "2 GiB"}
+    secret = directory / "secret"
+    secret.touch(0o600)
+    secret.write_text(SECRET)
+    os.environ["DUNLIN_ADMIN_TOKEN"] = environment["DUNLIN_ADMIN_TOKEN"] = SECRET
+    environment |= {"DUNLIN_CLIENT__SUPERUSER_FILE": secret, "DUNLIN_ADMIN__TOKEN_FILE": secret}
+    environment |= {"DUNLIN_CLIENT__HTTP_ORIGINS": PAGE}
     # The test does not retry, and the machine may be busy.
     environment |= {f"DUNLIN_REPLICATION__{kind}_TIMEOUT_MS": "30000" for kind in ("READ", "WRITE")}
     with subprocess.Popen(
@@ -191,6 +253,7 @@ def main(directory):
             start_proxies(directory)
             for port in PORTS:
                 requests_arrive_unchanged(port)
+                outdated_password_locks_nobody_out(port)
             survives(lambda: run(*local, "isolate", "n2"))
             run(*local, "reconnect")
             survives(lambda: run(*local, "stop", "--kill", "--no-wait", "n3"))
@@ -201,6 +264,7 @@ def main(directory):
             writes_are_sent_once("127.0.0.3")
             run(*local, "stop", "--kill", "--no-wait", "n2")
             last_node_serves_level_one()
+            watches_outlast_an_outage(local)
         finally:
             launcher.terminate()
 
@@ -209,4 +273,4 @@ if __name__ == "__main__":
     isolate()
     with tempfile.TemporaryDirectory() as temporary:
         main(Path(temporary))
-    print("nginx and HAProxy served with a node isolated, a node killed, and no quorum")
+    print("nginx and HAProxy served with a node isolated, a node killed, no quorum, and after an outage")

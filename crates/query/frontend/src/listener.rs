@@ -3,6 +3,7 @@
 //! A connection never moves to another worker, so one task orders its statements.
 
 use crate::descriptors;
+use crate::http::refusal::HttpRefusals;
 use crate::http::session::HttpSession;
 use crate::http::{self, OriginPolicy};
 use crate::native::connection::NativeConnection;
@@ -72,6 +73,7 @@ pub struct ClientListener {
     protocol: Protocol,
     tls: Option<Arc<ListenerTls>>,
     receiving: Arc<ReceiveBudget>,
+    refusals: HttpRefusals,
     /// Log limiter for connections rejected at the limit.
     rejection_log: Mutex<LogLimiter>,
     /// Log limiter for `accept` failures.
@@ -130,6 +132,7 @@ impl ClientListener {
             protocol,
             tls,
             receiving,
+            refusals: HttpRefusals::default(),
             rejection_log: Mutex::new(LogLimiter::every(LOG_INTERVAL)),
             accept_failure_log: Mutex::new(LogLimiter::every(LOG_INTERVAL)),
         })
@@ -159,7 +162,7 @@ impl ClientListener {
             };
 
             match accepted {
-                Ok((stream, peer, closed)) => self.admit(stream, peer, closed),
+                Ok((stream, peer, closed)) => self.admit(stream, peer, closed).await,
                 Err(error) => {
                     if let Some(times) =
                         occurrences_to_log(&self.accept_failure_log, self.services.runtime().mono())
@@ -189,7 +192,7 @@ impl ClientListener {
         open()
     }
 
-    fn admit(&self, stream: TcpStream, peer: SocketAddr, drain: watch::Receiver<bool>) {
+    async fn admit(&self, stream: TcpStream, peer: SocketAddr, drain: watch::Receiver<bool>) {
         let open: usize = self.workers.iter().map(|worker| open_connections(worker)).sum();
         // Among equals the last worker is chosen, because the first also runs the background tasks.
         let idlest = self.workers.iter().rev().min_by_key(|worker| open_connections(worker));
@@ -213,7 +216,7 @@ impl ClientListener {
                 _ if self.tls.is_some() => tls_too_many(),
                 Protocol::Text => reply.to_bytes(),
                 Protocol::Native(_) => overloaded("too many connections"),
-                Protocol::Http(_) => http::problem::too_many_connections(),
+                Protocol::Http(_) => return self.refusals.start(self.services.runtime(), stream).await,
             };
             return reject_connection(stream, &message);
         }

@@ -1,9 +1,10 @@
 //! A watch as server-sent events (HTML standard, section 9.2): one `WATCH` statement after another. Each stream
 //! executes its own, with all checks. Those whose polls get the same page also share its events.
 
+use super::accept;
 use super::problem::HttpProblem;
-use super::request::TableRequest;
-use super::response::{self, BodyBuffer, EVENT_STREAM, HttpResponse};
+use super::request::{RequestOptions, TableRequest};
+use super::response::{self, BYTES, BodyBuffer, EVENT_STREAM, HttpResponse, JSON, TEXT};
 use super::rows::{KeyState, text_of, write_array};
 use super::session::{RequestExecutor, rows_of};
 use super::statement::BoundStatement;
@@ -15,13 +16,17 @@ use dunlin_query::{QueryError, QueryRows};
 use dunlin_types::{ErrorCode, TableDef};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use hyper::StatusCode;
-use hyper::header::HeaderValue;
+use hyper::header::{HeaderName, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Longest time between two events. They keep proxies from closing the stream, and reveal a client that has gone.
 const WAIT: Duration = Duration::from_secs(5);
+
+/// The header with which a client resumes a watch.
+pub(super) static LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// A watch between two polls.
 struct EventSource {
@@ -42,6 +47,25 @@ struct EncodedPage {
     table: Arc<TableDef>,
     events: Arc<BodyBuffer>,
     token: String,
+}
+
+/// Returns whether a read asks for a watch.
+pub(super) fn is_wanted(options: &RequestOptions) -> bool {
+    options.parameter("watch").is_some()
+        || accept::prefers(&options.headers, EVENT_STREAM, &[JSON, TEXT, BYTES])
+}
+
+/// Returns whether a request resumes a watch.
+pub(super) fn is_resumption(head: &Parts) -> bool {
+    head.method == Method::GET
+        && head.headers.get(&LAST_EVENT_ID).is_some_and(|id| !id.is_empty())
+        && RequestOptions::parse(&head.uri, head.headers.clone()).is_ok_and(|options| is_wanted(&options))
+}
+
+/// Returns a temporary problem of a [resumption](is_resumption) as a stream. A browser reconnects after the end of a
+/// stream, but never after another status than 200.
+pub(super) fn interruption(problem: &HttpProblem) -> HttpResponse {
+    response::full(StatusCode::OK, EVENT_STREAM, problem_event(problem))
 }
 
 /// Starts a stream of events. The first poll does not wait, and decides the status.
@@ -71,13 +95,7 @@ pub(super) async fn watch(
         since: last_id.or(request.parameter("since")).map(str::to_owned),
     };
 
-    let first = match source.poll(Duration::ZERO).await {
-        // A browser reconnects after the end of a stream, but never after another status than 200.
-        Err(problem) if last_id.is_some() && problem.status.is_server_error() => {
-            return Ok(response::full(StatusCode::OK, EVENT_STREAM, problem_event(&problem)));
-        }
-        first => first?,
-    };
+    let first = source.poll(Duration::ZERO).await?;
     let later = stream::unfold(Some(source), |source| async move {
         let mut source = source?;
         Some(match source.poll(WAIT).await {

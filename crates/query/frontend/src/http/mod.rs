@@ -3,7 +3,8 @@
 //! hyper parses the requests of a `connection`. `routes` checks access and picks a handler: `key` for one key, `many`
 //! and `key_list` for several, `listing` for a range, `events` for a watch. A handler builds a `statement` with bound values,
 //! has the `session` `plan` and execute it like that of any other protocol, and encodes its `rows` or its `problem`. `query`
-//! does so for a statement that the client has written (`client_statement`). `health` answers load balancers.
+//! does so for a statement that the client has written (`client_statement`). `health` answers load balancers,
+//! and `refusal` the connections beyond the limit.
 
 pub mod accept;
 mod client_statement;
@@ -17,8 +18,9 @@ mod listing;
 mod many;
 mod origin;
 mod plan;
-pub(crate) mod problem;
+mod problem;
 mod query;
+pub(crate) mod refusal;
 mod request;
 mod response;
 mod routes;

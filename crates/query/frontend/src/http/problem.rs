@@ -114,7 +114,7 @@ fn status_of(code: ErrorCode) -> StatusCode {
 }
 
 /// Returns the bytes of the response to a connection that exceeds the limit.
-pub(crate) fn too_many_connections() -> Vec<u8> {
+pub(super) fn too_many_connections() -> Vec<u8> {
     let problem = HttpProblem::from(QueryError::overloaded("too many connections", Duration::from_secs(1)));
     let body = problem.to_json().to_string();
     let head = format!(

@@ -2,9 +2,9 @@
 
 use super::problem::HttpProblem;
 use super::request::{RequestOptions, TableRequest};
-use super::response::{self, BYTES, EVENT_STREAM, FALLBACKS, HttpResponse, JSON, TEXT, WARNING, add_header};
+use super::response::{self, FALLBACKS, HttpResponse, JSON, WARNING, add_header};
 use super::session::{HttpSession, RequestExecutor};
-use super::{accept, events, health, key, listing, many, query, write_headers};
+use super::{events, health, key, listing, many, query, write_headers};
 use bytes::Bytes;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_types::ErrorCode;
@@ -90,6 +90,7 @@ pub(super) async fn respond(
         }
         body => body,
     };
+    let resumes_watch = events::is_resumption(&head);
     let outcome = match (login, body) {
         (Ok(login), Ok(body)) => route(&session, login, head, body).await,
         (Ok(None), Err(problem)) => {
@@ -98,7 +99,10 @@ pub(super) async fn respond(
         }
         (Err(problem), _) | (_, Err(problem)) => Err(problem),
     };
-    let mut response = outcome.unwrap_or_else(|problem| session.record(problem).into_response());
+    let mut response = outcome.unwrap_or_else(|problem| match session.record(problem) {
+        problem if resumes_watch && problem.status.is_server_error() => events::interruption(&problem),
+        problem => problem.into_response(),
+    });
 
     let headers = response.headers_mut();
     headers.extend(COMMON_HEADERS);
@@ -149,8 +153,7 @@ async fn route(
 
     let request = TableRequest::parse(&session.entrance.services, head, body)?;
     let mut executor = RequestExecutor::new(Arc::clone(session), login, request.levels()?);
-    let wants_events = || accept::prefers(&request.headers, EVENT_STREAM, &[JSON, TEXT, BYTES]);
-    let is_watch = is_read && (request.parameter("watch").is_some() || wants_events());
+    let is_watch = is_read && events::is_wanted(&request);
     if !is_read {
         write_headers::check(&request)?;
     } else if (is_watch || !request.names_row()) && request.headers.contains_key(header::IF_MATCH) {

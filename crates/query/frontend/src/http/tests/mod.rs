@@ -17,6 +17,7 @@ mod listing;
 mod many;
 mod names;
 mod numbers;
+mod outages;
 mod query;
 
 use super::session::HttpSession;
