@@ -275,9 +275,6 @@ pub struct PutArgs {
     // A flag, because an option with a value could be smuggled into one argument, as `--file=secret`.
     #[arg(long)]
     pub file: bool,
-    /// Take VALUE literally, which is the default
-    #[arg(long, conflicts_with = "file")]
-    pub verbatim: bool,
     /// Causal context from an earlier read or write; only the versions it covers are superseded
     #[arg(long)]
     pub context: Option<String>,

@@ -52,7 +52,6 @@ fn values_come_from_the_command_line_from_files_and_from_standard_input() {
         (&["k", "--file", file.to_str().unwrap()][..], insert("k", "two\nlines; ''quoted''\n")),
         (&["k", &at_file], insert("k", &at_file)),
         (&["k", "-"], insert("k", "-")),
-        (&["k", "-", "--verbatim"], insert("k", "-")),
         (&["k", "-5"], insert("k", "-5")),
         (&["k", "--dashes"], insert("k", "--dashes")),
         (&["-k", "v"], insert("-k", "v")),
