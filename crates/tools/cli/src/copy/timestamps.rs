@@ -2,13 +2,15 @@
 
 use jiff::SignedDuration;
 use jiff::civil::{DateTime, datetime};
-use jiff::fmt::strtime::BrokenDownTime;
+use jiff::fmt::strtime::{BrokenDownTime, Meridiem};
 use jiff::tz::Offset;
 
 const EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
 /// Directives that `jiff` lacks or reads in another way, with their meaning in UTC and the C locale.
 const EXPANSIONS: [(&str, &str); 4] =
     [("%Z", "UTC"), ("%c", "%a %b %e %H:%M:%S %Y"), ("%x", "%m/%d/%y"), ("%X", "%H:%M:%S")];
+/// The directives that read AM or PM.
+const MERIDIEM_DIRECTIVES: [&str; 6] = ["%p", "%P", "%^p", "%^P", "%#p", "%#P"];
 
 /// A format, translated to the directives of `jiff`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,9 +39,12 @@ impl TimestampFormat {
         format.format(0).map(|_| format)
     }
 
-    /// Returns the milliseconds since 1970; `None` if the text has another format. The default offset is UTC.
+    /// Returns the milliseconds since 1970; `None` if the text has another format, or a time such as `13:30 AM`. The
+    /// default offset is UTC.
     pub fn parse(&self, text: &str) -> Option<i64> {
-        let mut time = self.accepted.iter().find_map(|format| BrokenDownTime::parse(format, text).ok())?;
+        let mut time = self.accepted.iter().find_map(|format| {
+            BrokenDownTime::parse(format, text).ok().filter(|time| !contradicts_meridiem(time, format, text))
+        })?;
         if let Some(timestamp) = time.timestamp() {
             return Some(timestamp.as_millisecond());
         }
@@ -68,6 +73,21 @@ impl TimestampFormat {
     }
 }
 
+/// Returns whether the hour as it is written cannot lie in the half of the day that the text names. `jiff` moves it there.
+fn contradicts_meridiem(time: &BrokenDownTime, format: &str, text: &str) -> bool {
+    let (word, impossible) = match time.meridiem() {
+        Some(Meridiem::AM) => ("AM", 13..24),
+        Some(Meridiem::PM) => ("PM", 0..1),
+        None => return false,
+    };
+    // Matched as plain text, the word leaves the hour alone.
+    let spellings = (0..text.len()).filter_map(|at| text.get(at..at + word.len()));
+    spellings.filter(|spelling| spelling.eq_ignore_ascii_case(word)).any(|spelling| {
+        let plain = MERIDIEM_DIRECTIVES.iter().fold(format.to_owned(), |plain, from| plain.replace(from, spelling));
+        BrokenDownTime::parse(plain, text).is_ok_and(|time| time.hour().is_some_and(|hour| impossible.contains(&hour)))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -90,6 +110,20 @@ mod tests {
             assert_eq!(format.format(millis).as_deref(), Some(text));
             assert_eq!(format.parse(text), Some(millis), "{text}");
         }
+    }
+
+    #[test]
+    fn an_hour_must_not_contradict_am_or_pm() {
+        for format in ["%F %H:%M %p", "%F %R %P", "%F %k:%M %p"] {
+            let minutes = |time| {
+                let millis = TimestampFormat::new(format).unwrap().parse(&format!("1970-01-01 {time}"));
+                millis.map(|millis| millis / 60_000)
+            };
+            assert_eq!(["13:30 AM", "23:30 am", "00:30 PM"].map(minutes), [None; 3], "{format}");
+            let times = ["13:30 PM", "01:30 PM", "12:30 AM", "00:30 am"];
+            assert_eq!(times.map(minutes), [810, 810, 30, 30].map(Some), "{format}");
+        }
+        assert_eq!(TimestampFormat::new("%F %p %H:%M").unwrap().parse("1970-01-01 AM 13:30"), None);
     }
 
     #[test]
