@@ -36,14 +36,14 @@ pub async fn run(args: GetArgs) -> anyhow::Result<ExitCode> {
     let keys = std::iter::once(&args.key).chain(&args.more_keys).map(|key| table.parse_key(key));
     let keys = keys.collect::<anyhow::Result<Vec<_>>>()?;
 
-    let reads = stream::iter(&keys).map(|key| read(&table, key, &args.member)).buffered(CONCURRENT_READS_MAX);
+    let reads = stream::iter(&keys).map(|key| read(&table, key, &args.member, table.remaining())).buffered(CONCURRENT_READS_MAX);
     let mut results = stream::iter(&keys).zip(reads);
     let mut status = ExitCode::SUCCESS;
     while let Some((key, found)) = results.next().await {
         let found = found.map_err(|error| table.explain_error(error, false))?;
         match args.format {
             Format::Json => print_object(&table, key, &found)?,
-            Format::Text => args.print_text(key, &found)?,
+            Format::Text => args.print_text(&table, key, &found)?,
         }
         print_warnings(&found.warnings, found.fallbacks);
         if found.is_absent() {
@@ -54,12 +54,13 @@ pub async fn run(args: GetArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Reads a key with its TTLs. A row can outlive its only value, and then counts as missing.
-async fn read(
+pub(crate) async fn read(
     table: &TableClient,
     key: &CqlKey,
     member: &MemberArgs,
+    timeout: Duration,
 ) -> Result<GetResult<CqlRow>, ClientError> {
-    let get = table.client.get(&table.schema.name, key).timeout(table.remaining());
+    let get = table.client.get(&table.schema.name, key).timeout(timeout);
     let get = if table.is_strict { get.strict() } else { get };
     let get = match &member.pointer {
         Some(pointer) => get.member(pointer),
@@ -88,7 +89,7 @@ fn print_object(table: &TableClient, key: &CqlKey, found: &GetResult<CqlRow>) ->
 
 impl GetArgs {
     /// Prints the values of a key, and on standard error whether it is missing or has a conflict.
-    fn print_text(&self, key: &CqlKey, found: &GetResult<CqlRow>) -> anyhow::Result<()> {
+    fn print_text(&self, table: &TableClient, key: &CqlKey, found: &GetResult<CqlRow>) -> anyhow::Result<()> {
         if self.raw {
             print_raw(&found.values)?;
         } else {
@@ -111,10 +112,7 @@ impl GetArgs {
             place += " --member POINTER";
         }
         if found.is_absent() {
-            match &self.member.pointer {
-                Some(pointer) => errln!("no member {} in {name}", printable(pointer)),
-                None => errln!("no such key: {name}"),
-            }
+            errln!("{}", table.describe_missing(key, self.member.pointer.as_deref()));
         }
         if found.has_siblings() {
             errln!("{subject}{} concurrent values; to replace them all:", found.values.len());

@@ -1,6 +1,7 @@
 //! `dunlin put|patch|delete|renew`: subcommands that write one key, and the formats that they share with `get` and `scan`.
 
 use crate::document::{DOCUMENTS_TABLE, MemberArgs, default_for_member};
+use crate::get;
 use crate::output::{self, members, object};
 use crate::table_client::{TableClient, TargetArgs, print_warnings};
 use anyhow::{Context as _, bail, ensure};
@@ -8,7 +9,7 @@ use clap::Args;
 use dunlin_client::call::{ConditionalCall, ConditionalOutcome, WriteKeyCall};
 use dunlin_client::{ClientError, ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue, WriteReceipt};
 use dunlin_cql::system::DEFAULT_BLOB_TABLE;
-use dunlin_terminal::{Format, errln, outln, printable};
+use dunlin_terminal::{Format, errln, outln};
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use serde_json::Value;
 use std::fmt::Display;
@@ -73,7 +74,7 @@ impl TableClient {
             let is_missing =
                 matches!(outcome, ConditionalOutcome::NotApplied { current } if current.is_empty());
             let reason = if is_missing { "there is no key" } else { "the condition does not hold for" };
-            errln!("not written: {reason} {}", printable(&key.to_string()));
+            errln!("not written: {reason} {}", self.describe_key(key));
         }
         Ok(if was_applied { ExitCode::SUCCESS } else { ExitCode::from(NOT_APPLIED) })
     }
@@ -219,7 +220,7 @@ fn read_value(source: impl Read, name: &str) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Deletes a key.
+/// Deletes a key, and says so if there was nothing to delete.
 ///
 /// # Errors
 ///
@@ -229,10 +230,19 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<ExitCode> {
     let key = table.parse_key(&args.key)?;
     let write = table.client.delete(&args.target.table, &key);
     let write = with_options(write, &args.member, args.context.as_deref(), None);
-    match &args.if_context {
-        Some(context) => table.write_if(write.if_context(Context::new(context)), &key, args.format).await,
-        None => table.write(write, &key, args.format).await,
+    if let Some(context) = &args.if_context {
+        return table.write_if(write.if_context(Context::new(context)), &key, args.format).await;
     }
+
+    // The reply to a deletion does not tell whether the key existed. The deletion is sent whatever this read gives: the
+    // role may not read, or the level may miss the value.
+    let is_missing = args.format == Format::Text
+        && get::read(&table, &key, &args.member, table.remaining() / 4).await.is_ok_and(|found| found.is_absent());
+    let status = table.write(write, &key, args.format).await?;
+    if is_missing {
+        errln!("note: {}", table.describe_missing(&key, args.member.pointer.as_deref()));
+    }
+    Ok(status)
 }
 
 /// Sets the TTL of an existing key.
@@ -339,7 +349,7 @@ pub struct PatchArgs {
 #[derive(Args, Debug)]
 #[command(
     mut_arg("table", default_for_member),
-    after_help = "Examples: dunlin delete alice\n          dunlin delete alice --member /cart/tea\n--format json gives {\"key\", \"applied\", \"context\"}. Deleting a key that does not exist is not an error."
+    after_help = "Examples: dunlin delete alice\n          dunlin delete alice --member /cart/tea\n--format json gives {\"key\", \"applied\", \"context\"}. Deleting a key that does not exist is not an error, but a note names the table."
 )]
 pub struct DeleteArgs {
     /// The key; for a primary key of several columns, their values separated by colons

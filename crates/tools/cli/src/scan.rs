@@ -28,7 +28,8 @@ pub async fn run(args: ScanArgs) -> anyhow::Result<ExitCode> {
     }
 
     let mut text = String::new();
-    let mut left = args.limit.unwrap_or(u64::MAX);
+    let limit = args.limit.unwrap_or(u64::MAX);
+    let mut left = limit;
     let mut next = rows.next().await.transpose();
     while left > 0
         && let Ok(Some(first)) = next
@@ -56,6 +57,10 @@ pub async fn run(args: ScanArgs) -> anyhow::Result<ExitCode> {
     print_warnings(rows.warnings(), rows.fallbacks());
     if left > 0 {
         next.map_err(|error| table.explain_error(error, false))?;
+        if left == limit && args.format == Format::Text {
+            let is_filtered = args.conflicts || args.partition.is_some() || args.prefix.is_some();
+            errln!("no {}rows in table {}", if is_filtered { "matching " } else { "" }, table.schema.name);
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

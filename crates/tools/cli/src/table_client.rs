@@ -52,6 +52,19 @@ impl TableClient {
         explain_error(error, self.timeout, is_write)
     }
 
+    /// Names a key with its table. Subcommands have different default tables, so a key may be sought in the wrong one.
+    pub(crate) fn describe_key(&self, key: &CqlKey) -> String {
+        printable(&format!("{key} in table {}", self.schema.name))
+    }
+
+    /// Says that a key, or the member of its document at `pointer`, does not exist.
+    pub(crate) fn describe_missing(&self, key: &CqlKey, pointer: Option<&str>) -> String {
+        match pointer {
+            Some(pointer) => format!("no member {} in {}", printable(pointer), self.describe_key(key)),
+            None => format!("no such key: {}", self.describe_key(key)),
+        }
+    }
+
     /// Parses a key argument: the values of the primary key or of its first columns, separated by colons.
     pub(crate) fn parse_key(&self, text: &str) -> anyhow::Result<CqlKey> {
         let columns = self.schema.primary_key();

@@ -7,11 +7,11 @@ use crate::copy::{CopyProgress, CopyStatement, read_mapping};
 use crate::table_client::TargetArgs;
 use anyhow::{Context, ensure};
 use clap::Args;
-use dunlin_client::{ColumnSchema, Connection, SharedText, StatementReply};
+use dunlin_client::{ColumnSchema, Connection, SharedText, StatementReply, TableName};
 use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_planner::value::document;
-use dunlin_terminal::{ProgressReporter, outln, printable};
-use dunlin_types::display::listed;
+use dunlin_terminal::{ProgressReporter, errln, outln, printable};
+use dunlin_types::display::{format_count, listed};
 use dunlin_types::limits::SIBLINGS_MAX;
 use dunlin_types::schema::ColumnType;
 use std::collections::{BTreeMap, VecDeque};
@@ -122,7 +122,7 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     }
     run.finish().await?;
     drop(progress);
-    report(&run.results, records.unit())
+    report(&run.results, records.unit(), &schema.name)
 }
 
 impl ExpectedValues {
@@ -264,7 +264,7 @@ impl ReadPipeline {
     }
 }
 
-fn report(results: &VerifyResults, unit: &str) -> anyhow::Result<ExitCode> {
+fn report(results: &VerifyResults, unit: &str, table: &TableName) -> anyhow::Result<ExitCode> {
     let (mut missing, mut different, mut siblings) = (0, 0, 0);
     let mut lines: Vec<(u64, String)> = Vec::new();
     for (key, (line, mismatch)) in &results.mismatches {
@@ -296,6 +296,9 @@ fn report(results: &VerifyResults, unit: &str) -> anyhow::Result<ExitCode> {
         results.checked,
         results.unreadable
     )?;
+    if missing > 0 {
+        errln!("table {table} lacks {} of the file", format_count(missing, "key"));
+    }
     ensure!(results.checked > 0 || results.unreadable > 0, "the file has no rows, so nothing was verified");
     Ok(if mismatches + results.unreadable == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -64,8 +64,33 @@ fn conditional_put_reports_whether_it_was_applied() {
 
     // A row without its value is missing for both commands.
     execute(&node, "INSERT INTO kv (key) VALUES ('empty')");
-    assert_eq!(run(&node, "get empty"), (1, String::new(), "no such key: empty\n".to_owned()));
+    assert_eq!(run(&node, "get empty"), (1, String::new(), "no such key: empty in table dunlin.kv\n".to_owned()));
     assert_eq!(run(&node, "put empty v --if-absent").0, 0);
+}
+
+#[test]
+fn a_command_that_finds_nothing_names_its_table() {
+    let node = ServerProcess::plain();
+    assert_eq!(run(&node, r#"patch a {"n":1}"#).0, 0);
+    let file = node.dir.path().join("rows.csv");
+    std::fs::write(&file, "key,value\na,1\n").unwrap();
+    for (line, status, message) in [
+        ("get a", 1, "no such key: a in table dunlin.kv\n"),
+        ("delete a", 0, "note: no such key: a in table dunlin.kv\n"),
+        ("renew a --ttl 5", 3, "not written: there is no key a in table dunlin.kv\n"),
+        ("put a 2 --if-value 1", 3, "not written: there is no key a in table dunlin.kv\n"),
+        ("scan", 0, "no rows in table dunlin.kv\n"),
+        (&format!("verify {}", file.display()), 1, "table dunlin.kv lacks 1 key of the file\n"),
+        ("scan --table docs --partition b", 0, "no matching rows in table dunlin.docs\n"),
+        ("get a --member /m", 1, "no member /m in a in table dunlin.docs\n"),
+        ("delete a --member /m", 0, "note: no member /m in a in table dunlin.docs\n"),
+        ("scan --table docs", 0, ""),
+        ("delete a --member /n", 0, ""),
+        ("delete a --table docs", 0, ""),
+    ] {
+        let (code, _, err) = run(&node, line);
+        assert_eq!((code, err.as_str()), (status, message), "{line}");
+    }
 }
 
 #[test]
@@ -107,7 +132,7 @@ fn get_shows_several_keys_and_their_renewed_ttls() {
     let node = ServerProcess::plain();
     run(&node, "put a 1 --ttl 1000");
     run(&node, "put b x\ty");
-    assert_eq!(run(&node, "get b c a"), (1, "b\tx\\ty\na\t1\n".to_owned(), "no such key: c\n".to_owned()));
+    assert_eq!(run(&node, "get b c a"), (1, "b\tx\\ty\na\t1\n".to_owned(), "no such key: c in table dunlin.kv\n".to_owned()));
     assert_eq!(run(&node, "get a b --raw").0, 2);
 
     let ttl = |key| get_json(&node, key)["ttls"][0].as_u64().unwrap().next_multiple_of(1000);
@@ -158,5 +183,5 @@ fn conflicts_include_deletions_and_do_not_depend_on_the_equality_of_floats() {
     assert_eq!(get_json(&node, key)["concurrent_deletion"], true);
 
     run(&node, &format!("delete {key} --context {}", context(&node, key)));
-    assert_eq!(run(&node, &format!("get {key}")), (1, String::new(), "no such key: 1:1.5\n".to_owned()));
+    assert_eq!(run(&node, &format!("get {key}")), (1, String::new(), "no such key: 1:1.5 in table dunlin.t\n".to_owned()));
 }
