@@ -14,6 +14,8 @@ pub type ExportedRow = Vec<Option<SharedText>>;
 /// Findings in the rows of one export so far.
 pub struct ExportLosses<'m> {
     mapping: &'m Mapping,
+    /// The table's default TTL, which an import gives to whatever has no TTL in the file.
+    default_ttl_s: Option<i128>,
     /// Selectors that are read but not written. A node shows the siblings of static columns only with their context.
     pub probes: Vec<CopyColumn>,
     /// The position in a row of the first TTL among the probes.
@@ -22,19 +24,21 @@ pub struct ExportLosses<'m> {
     row_ttl: Option<usize>,
     /// Each regular column, with the positions in a row of its value and of its TTL.
     value_ttls: Vec<(&'m ColumnSchema, usize, usize)>,
-    /// Whether a row outlives all its values, or expires without any.
+    /// Whether a row outlives all its values, or has none and would not keep its TTL.
     needs_row_ttl: bool,
     /// The positions of the texts that a spreadsheet would see unguarded.
     texts: Vec<usize>,
     expiring_rows: u64,
     /// Rows that lose no TTL, but never expire although all their values do.
     permanent_rows: u64,
+    /// Other rows with a part that never expires, but would get the default TTL.
+    defaulted_rows: u64,
     formulas: u64,
 }
 
 impl<'m> ExportLosses<'m> {
     /// Starts to watch an export.
-    pub fn new(mapping: &'m Mapping, copy: &CopyStatement) -> ExportLosses<'m> {
+    pub fn new(mapping: &'m Mapping, default_ttl_s: Option<i128>, copy: &CopyStatement) -> ExportLosses<'m> {
         let Mapping { key, statics, regulars, fields, schema, .. } = mapping;
         let mut probes =
             Vec::from_iter(missing_context(statics).filter(|_| schema.conflicts == ConflictMode::Siblings));
@@ -66,6 +70,7 @@ impl<'m> ExportLosses<'m> {
         let texts = columns.filter(|(_, column)| is_exposed(column)).map(|(index, _)| *index).collect();
         ExportLosses {
             mapping,
+            default_ttl_s,
             probes,
             first_ttl,
             row_ttl,
@@ -74,6 +79,7 @@ impl<'m> ExportLosses<'m> {
             texts,
             expiring_rows: 0,
             permanent_rows: 0,
+            defaulted_rows: 0,
             formulas: 0,
         }
     }
@@ -119,13 +125,35 @@ impl<'m> ExportLosses<'m> {
         let loses_value_ttl = probed.any(|at| ttls(row, at).next().is_some());
         let own_ttl = self.row_ttl.and_then(|at| ttls(row, at).next());
         let outlives = self.row_ttl.is_some() && self.outlives_values(row, own_ttl);
+        let has_default = self.default_ttl_s.is_some();
+        let is_bare = has_default && self.is_bare_without_ttl(row);
 
-        self.needs_row_ttl |= outlives;
+        self.needs_row_ttl |= outlives || is_bare;
         if loses_value_ttl || outlives && own_ttl.is_some() {
             self.expiring_rows += 1;
         } else if outlives {
             self.permanent_rows += 1;
+        } else if is_bare || has_default && self.has_value_without_ttl(row) {
+            self.defaulted_rows += 1;
         }
+    }
+
+    /// Returns whether the file has a row without regular values, and no TTL for it.
+    fn is_bare_without_ttl(&self, row: &ExportedRow) -> bool {
+        let Mapping { key, regulars, .. } = self.mapping;
+        let is_null = |(at, _): &(usize, ColumnSchema)| cell(row, *at).is_none();
+        // The line of a partition that has only static values stands for no row.
+        let is_row = !key.get(self.mapping.schema.partition_key().len()).is_some_and(is_null);
+        is_row && regulars.row_ttl.is_none() && regulars.columns.iter().all(is_null)
+    }
+
+    /// Returns whether a row has a value for which the file has neither its own TTL nor that of the row.
+    fn has_value_without_ttl(&self, row: &ExportedRow) -> bool {
+        let groups = [&self.mapping.statics, &self.mapping.regulars];
+        groups.into_iter().filter(|group| group.row_ttl.is_none()).any(|group| {
+            let mut present = group.columns.iter().filter(|(at, _)| cell(row, *at).is_some());
+            present.any(|(_, column)| group.ttls.iter().all(|(_, of)| of != column))
+        })
     }
 
     /// Returns whether a row is a document whose members all have the TTL that the file has for the row.
@@ -178,6 +206,13 @@ impl<'m> ExportLosses<'m> {
             let rows = format_count(self.permanent_rows, "row");
             warnings.push(format!(
                 "after an import, {rows} without a TTL would expire with the last value. To prevent that, use {form}"
+            ));
+        }
+        if let Some(seconds) = self.default_ttl_s.filter(|_| self.defaulted_rows > 0) {
+            let rows = format_count(self.defaulted_rows, "row");
+            warnings.push(format!(
+                "after an import, {rows} without a TTL would get the table's default TTL of {seconds} s. To prevent \
+                 that, use {form}"
             ));
         }
         if self.formulas > 0 {

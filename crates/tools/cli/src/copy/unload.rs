@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_secs(1) };
 
-/// Exports all rows of the table, counting them in `copy_progress`.
+/// Exports all rows of the table, counting them in `copy_progress`. `default_ttl_s` is the table's, if it has one.
 ///
 /// # Errors
 ///
@@ -25,12 +25,13 @@ const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Dura
 pub async fn unload(
     mut failover: FailoverConnection,
     schema: TableSchema,
+    default_ttl_s: Option<i128>,
     copy: &CopyStatement,
     copy_progress: &CopyProgress,
 ) -> anyhow::Result<()> {
     let mapping = Mapping::new(&schema, &copy.columns)?;
     let mut out = ExportWriter::open(copy, &mapping)?;
-    let mut losses = ExportLosses::new(&mapping, copy);
+    let mut losses = ExportLosses::new(&mapping, default_ttl_s, copy);
     let selectors = mapping.fields.iter().chain(&losses.probes).map(|field| mapping.selector(field));
     let select = format!("SELECT {} FROM {}", listed(selectors), schema.name);
 

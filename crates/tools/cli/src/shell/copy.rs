@@ -9,6 +9,8 @@ use crate::copy::{self, CopyDirection, CopyProgress, CopyStatement};
 use crate::output::RowFormat;
 use anyhow::{Context as _, bail};
 use dunlin_client::{ErrorReply, TableName, TableSchema};
+use dunlin_cql::Literal;
+use dunlin_cql::syntax::statement::{CreateTable, OptionValue};
 use dunlin_terminal::{ProgressReporter, StdoutError, errln, explain, outln_or_stop, printable};
 use dunlin_types::display::format_count;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -65,11 +67,11 @@ async fn run(
         (Some(path), CopyDirection::From) => Some(open(path).await?),
         _ => None,
     };
-    let schema = schema(session, &copy.table, copy_progress).await?;
+    let (schema, default_ttl_s) = schema(session, &copy.table, copy_progress).await?;
     let cluster = session.fork_for_copy();
 
     if copy.direction == CopyDirection::To {
-        return copy::unload(cluster, schema, copy, copy_progress).await;
+        return copy::unload(cluster, schema, default_ttl_s, copy, copy_progress).await;
     }
 
     if let Some(file) = file {
@@ -107,17 +109,22 @@ async fn open(path: &Path) -> anyhow::Result<tokio::fs::File> {
     Ok(file)
 }
 
-/// Fetches the table's fully qualified name and its columns.
+/// Fetches the table's fully qualified name and its columns, and its default TTL in seconds, if it has one.
 async fn schema(
     session: &mut ShellSession,
     table: &TableName,
     copy_progress: &CopyProgress,
-) -> anyhow::Result<TableSchema> {
+) -> anyhow::Result<(TableSchema, Option<i128>)> {
     let described = query_with_retry(session, &format!("DESCRIBE TABLE {table}"), copy_progress).await?;
-    let qualified = described_table(&described)
+    let CreateTable { table: qualified, options, .. } = described_table(&described)
         .with_context(|| format!("cannot parse the definition of {table} returned by the node"))?;
     let listed = query_with_retry(session, &TableSchema::query(&qualified), copy_progress).await?;
-    TableSchema::find(&listed, &qualified).with_context(|| format!("table {qualified} does not exist"))
+    let default_ttl_s = options.iter().find_map(|option| match option.value {
+        OptionValue::Literal(Literal::Integer(seconds @ 1..)) if option.name == "default_time_to_live" => Some(seconds),
+        _ => None,
+    });
+    let schema = TableSchema::find(&listed, &qualified);
+    Ok((schema.with_context(|| format!("table {qualified} does not exist"))?, default_ttl_s))
 }
 
 /// Runs a query, retrying transient failures for as long as COPY retries rows.

@@ -3,9 +3,9 @@
 
 use super::classify::ShellStatementClass;
 use crate::output::{self, RowFormat, json_cell};
-use dunlin_client::{ColumnType, StatementReply, TableName, TableSchema};
+use dunlin_client::{ColumnType, StatementReply, TableSchema};
 use dunlin_cql::Statement;
-use dunlin_cql::syntax::statement::SchemaStatement;
+use dunlin_cql::syntax::statement::{CreateTable, SchemaStatement};
 use dunlin_cql::syntax::term::{Selector, Term};
 use dunlin_query::fallback_warning;
 use dunlin_terminal::{StdoutError, errln, outln_or_stop, printable, write_or_stop};
@@ -162,10 +162,10 @@ fn show_object<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>) -> Result<(
     outln_or_stop!("{}", output::object(typed).trim_end())
 }
 
-/// Returns the qualified name of the table in a reply to `DESCRIBE TABLE`.
-pub fn described_table(reply: &StatementReply) -> Option<TableName> {
+/// Returns the definition, with its qualified name, in a reply to `DESCRIBE TABLE`.
+pub fn described_table(reply: &StatementReply) -> Option<CreateTable> {
     match dunlin_cql::parse(reply.rows.first()?.last()?.as_deref()?) {
-        Ok(Statement::Schema { statement: SchemaStatement::CreateTable(create), .. }) => Some(create.table),
+        Ok(Statement::Schema { statement: SchemaStatement::CreateTable(create), .. }) => Some(create),
         _ => None,
     }
 }

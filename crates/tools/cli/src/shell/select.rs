@@ -119,7 +119,7 @@ impl ShellState {
     async fn fetch_schema(&mut self, table: &TableName) -> Result<Option<TableSchema>, StatementFailure> {
         // The definition qualifies the name with the session's keyspace.
         let reply = self.read(&format!("DESCRIBE TABLE {table};")).await?;
-        let Some(table) = described_table(&reply) else { return Ok(None) };
+        let Some(table) = described_table(&reply).map(|create| create.table) else { return Ok(None) };
         Ok(TableSchema::find(&self.read(&TableSchema::query(&table)).await?, &table))
     }
 }

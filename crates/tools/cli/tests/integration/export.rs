@@ -252,6 +252,39 @@ fn an_export_warns_of_rows_that_outlive_their_values() {
 }
 
 #[test]
+fn an_export_warns_of_rows_that_would_get_the_default_ttl() {
+    let server = ServerProcess::plain();
+    let (host, file) = (server.host.as_str(), server.dir.path().join("t.jsonl"));
+    run(
+        host,
+        "CREATE TABLE t (k int, c int, s int STATIC, v int, tags set<int>, PRIMARY KEY (k, c)) \
+         WITH default_time_to_live = 9000;",
+    );
+    for (row, columns, is_changed) in [
+        ("(k, c, v) VALUES (1, 1, 1)", "", true),
+        ("(k, c, tags) VALUES (1, 1, {1})", "(k, c, v, tags, TTL(v))", true),
+        ("(k, c) VALUES (1, 1)", "(k, c, v, TTL(v))", true),
+        ("(k, s) VALUES (1, 1)", "(k, c, s, TTL(k))", true),
+        ("(k, s) VALUES (1, 1)", "(k, c, s, v, TTL(s))", false),
+        ("(k, c, v) VALUES (1, 1, 1)", "(k, c, v, tags, TTL(v))", false),
+        ("(k, c, v) VALUES (1, 1, 1)", "(k, c, v, TTL(k))", false),
+    ] {
+        let copy = |columns: &str, direction| format!("COPY t {columns} {direction} '{}';", file.display());
+        let (_, err) = run(host, &format!("TRUNCATE t; INSERT INTO t {row} USING TTL 0; {}", copy(columns, "TO")));
+        let warning = "1 row without a TTL would get the table's default TTL of 9000 s";
+        assert_eq!(err.contains(warning), is_changed, "{row} as {columns}: {err}");
+
+        // Either these columns or those of the advice keep the row as it is.
+        let advised = err.split_once("use COPY dunlin.t ").map(|(_, form)| form.split(" TO").next().unwrap());
+        let columns = advised.unwrap_or(columns);
+        let everything = || contents(host, "k, c, s, v, tags, TTL(k), TTL(s), TTL(v), TTL(tags)", "t");
+        let before = everything();
+        let (_, err) = run(host, &format!("{} TRUNCATE t; {}", copy(columns, "TO"), copy(columns, "FROM")));
+        assert_eq!((everything(), err.contains("warning")), (before, false), "{row} as {columns}: {err}");
+    }
+}
+
+#[test]
 fn an_export_says_what_it_cannot_keep() {
     let server = ServerProcess::plain();
     let host = server.host.as_str();
