@@ -1,7 +1,7 @@
 //! `dunlin load`: turns a file of COPY into records, sorts them, and has their owners ingest them as SSTables.
 
 use crate::copy::records::{FileRecord, RecordReader};
-use crate::copy::{self, CopyProgress, CopyStatement, EncodedLine, LineEncoder};
+use crate::copy::{self, CheckedInput, CopyProgress, CopyStatement, EncodedLine, LineEncoder};
 use crate::sort_directory::{SortArgs, SortDirectory};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
@@ -161,6 +161,7 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let watched = file.try_clone().await.with_context(cannot_read)?;
     let path = args.checkpoint.clone().unwrap_or_else(|| args.file.with_added_extension("load"));
     let (checkpoint_file, saved) = CheckpointFile::open(&path, "dunlin load")?;
+    let contents = copy::checked_file(file, &args.file).await.with_context(|| name.clone())?;
     // All files of a pass are open at the same time.
     dunlin_server::process::raise_descriptors();
     let directory = SortDirectory::create(&args.sort)?;
@@ -168,7 +169,7 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
         format!("{}.{}", statement.table.keyspace.as_deref().unwrap_or("dunlin"), statement.table.table);
     let loader = BulkLoader::new(&args.node, &table, args.consistency, &directory.space).await?;
 
-    let mut lines = RecordReader::new(file, &statement.format);
+    let mut lines = RecordReader::new(contents, &statement.format);
     let rejects = CopyProgress::start(&statement)?;
     let mapping = copy::read_mapping(&statement, &schema_of(&loader.table), &mut lines, &rejects).await;
     let mapping = mapping.with_context(|| name.clone())?;
@@ -222,7 +223,7 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
 async fn send_lines(
     loader: &BulkLoader<'_>,
     request: &LoadParams,
-    (lines, encoder, rejects): (&mut RecordReader<File>, &Arc<LineEncoder>, &CopyProgress),
+    (lines, encoder, rejects): (&mut RecordReader<CheckedInput>, &Arc<LineEncoder>, &CopyProgress),
     start: LoadPosition,
     save: &mut dyn FnMut(LoadPosition) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
@@ -254,7 +255,7 @@ type EncodedChunk = (Vec<anyhow::Result<EncodedLine>>, Vec<FileRecord>);
 
 /// Reads a chunk of lines, and encodes it in the background. Returns `None` at the end of the file.
 async fn start_encoding(
-    lines: &mut RecordReader<File>,
+    lines: &mut RecordReader<CheckedInput>,
     encoder: &Arc<LineEncoder>,
 ) -> anyhow::Result<Option<JoinHandle<EncodedChunk>>> {
     let mut chunk = Vec::new();

@@ -39,9 +39,7 @@ impl SortDirectory {
     ///
     /// Fails if it cannot be created or locked.
     pub fn create(args: &SortArgs) -> anyhow::Result<SortDirectory> {
-        // Unlike /tmp, it is usually not in memory.
-        let variable = std::env::var_os("TMPDIR").filter(|value| !value.is_empty()).map(PathBuf::from);
-        let parent = args.sort_dir.clone().or(variable).unwrap_or_else(|| "/var/tmp".into());
+        let parent = args.sort_dir.clone().unwrap_or_else(temporary_directory);
         let name = format!("{PREFIX}{}", Uuid::new_v4().simple());
         let unlocked = parent.join(format!(".{name}"));
         let path = parent.join(name);
@@ -64,6 +62,12 @@ impl Drop for SortDirectory {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.path);
     }
+}
+
+/// Returns the directory for large temporary files.
+pub fn temporary_directory() -> PathBuf {
+    // Unlike /tmp, it is usually not in memory.
+    std::env::var_os("TMPDIR").filter(|value| !value.is_empty()).map_or_else(|| "/var/tmp".into(), PathBuf::from)
 }
 
 fn remove_abandoned(parent: &Path) -> io::Result<()> {

@@ -3,7 +3,7 @@
 use crate::copy::mapping::Mapping;
 use crate::copy::records::RecordReader;
 use crate::copy::values::{CellLiteral, ParsedRecord, RecordValues};
-use crate::copy::{CopyProgress, CopyStatement, read_mapping};
+use crate::copy::{CopyProgress, CopyStatement, checked_file, read_mapping};
 use crate::table_client::TargetArgs;
 use anyhow::{Context, ensure};
 use clap::Args;
@@ -76,12 +76,13 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
 
     let file = tokio::fs::File::open(&args.file).await.with_context(|| format!("cannot read {name}"))?;
     let bytes = file.metadata().await?.len();
+    let input = checked_file(file, &args.file).await.with_context(|| name.clone())?;
 
     let mut connection = args.target.settings()?.connect(0).await?;
     let table = &args.target.table;
     let schema = connection.schema(table).await?.with_context(|| format!("table {table} does not exist"))?;
 
-    let mut records = RecordReader::new(file, &copy.format);
+    let mut records = RecordReader::new(input, &copy.format);
     let mapping = read_mapping(&copy, &schema, &mut records, &CopyProgress::default()).await;
     let mapping = mapping.with_context(|| name.clone())?;
 

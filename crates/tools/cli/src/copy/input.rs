@@ -7,8 +7,13 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Number of bytes read from the input at a time.
 const READ_BYTES: usize = 256 << 10;
-/// The first bytes of a gzip file, with which no UTF-8 text starts.
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+/// The first bytes of a gzip file.
+pub const GZIP_START: [u8; 3] = [0x1f, 0x8b, 0x08];
+
+/// Returns whether these are the first bytes of a gzip file. One of them may be damaged: no text has the other two.
+pub fn starts_like_gzip(bytes: &[u8]) -> bool {
+    bytes.iter().zip(GZIP_START).filter(|(byte, expected)| *byte == expected).count() >= GZIP_START.len() - 1
+}
 
 enum InputEncoding {
     /// Too few bytes have been read to tell.
@@ -54,10 +59,10 @@ impl<R: AsyncRead + Unpin> DecodedInput<R> {
         while out.len() == before {
             let pending = &mut self.pending;
             match &mut self.encoding {
-                InputEncoding::Unknown if pending.starts_with(&GZIP_MAGIC) => {
+                InputEncoding::Unknown if starts_like_gzip(pending) => {
                     self.encoding = InputEncoding::Gzip(MultiGzDecoder::new(Vec::new()));
                 }
-                InputEncoding::Unknown if self.has_ended || !GZIP_MAGIC.starts_with(pending) => {
+                InputEncoding::Unknown if self.has_ended || pending.len() >= GZIP_START.len() => {
                     self.encoding = InputEncoding::Plain;
                 }
                 InputEncoding::Plain if !pending.is_empty() => out.unsplit(pending.split()),

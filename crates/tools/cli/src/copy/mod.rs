@@ -1,6 +1,7 @@
 //! `COPY table [(column, ...)] FROM|TO 'file.csv'|STDIN|STDOUT [WITH option = value [AND ...]]`.
 //!
-//! FROM ([`load`]): [`input`] decompresses the file, [`records`] splits it into CSV records or JSON objects, and
+//! FROM ([`load`]): [`integrity`] checks a compressed file, [`input`] decompresses it,
+//! [`records`] splits it into CSV records or JSON objects, and
 //! [`layout`] finds its separator and header, which give the [`mapping`] to table columns. [`cells`], [`spelling`] and
 //! [`values`] validate cells, [`rows`] and [`writes`] build statements, and [`sender`]s pipeline them. A row that
 //! fails transiently (node failure, timeout) is retried, with the same request id where a duplicate write
@@ -20,6 +21,7 @@ mod format;
 mod formulas;
 mod header;
 mod input;
+mod integrity;
 mod json_lines;
 mod layout;
 mod load;
@@ -41,6 +43,7 @@ pub mod values;
 mod writes;
 
 pub use encoder::{EncodedLine, LineEncoder};
+pub use integrity::{CheckedInput, checked_file, checked_stream};
 pub use load::{load, read_mapping};
 pub use progress::{CopyProgress, STALL_TIMEOUT};
 pub use statement::{CopyDirection, CopyStatement, parse};

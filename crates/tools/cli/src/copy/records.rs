@@ -4,7 +4,7 @@
 
 use super::cells::RecordCells;
 use super::format::FileFormat;
-use super::input::DecodedInput;
+use super::input::{DecodedInput, starts_like_gzip};
 use super::json_lines::{ArrayStep, array_step, member_spans};
 use super::scanner::{RecordScanner, ScanStep, ends_at_return};
 use anyhow::anyhow;
@@ -73,7 +73,7 @@ struct ReadPlace {
 type Located = (Range<usize>, usize, anyhow::Result<Vec<Range<usize>>>);
 
 impl<R: AsyncRead + Unpin> RecordReader<R> {
-    /// Creates a reader that parses the whole input, which may be compressed.
+    /// Creates a reader that parses the whole input, which may be compressed. See [`super::checked_file`].
     pub fn new(input: R, format: &FileFormat) -> RecordReader<R> {
         RecordReader::of(DecodedInput::new(input, true), format)
     }
@@ -244,6 +244,10 @@ impl<R: AsyncRead + Unpin> RecordReader<R> {
         if self.buffer.starts_with(b"\xff\xfe") || self.buffer.starts_with(b"\xfe\xff") {
             let message =
                 "the input looks like UTF-16: convert it to UTF-8, for example with iconv -f utf-16 -t utf-8";
+            return Err(io::Error::new(ErrorKind::InvalidData, message));
+        }
+        if starts_like_gzip(&self.buffer) {
+            let message = "the rows are compressed twice, or compressed within a script: decompress them with gzip -d";
             return Err(io::Error::new(ErrorKind::InvalidData, message));
         }
         if self.buffer.starts_with(MARK) {

@@ -64,7 +64,7 @@ async fn run(
 ) -> anyhow::Result<()> {
     // Open the input first, so that an unreadable file is reported before any request is sent.
     let file = match (&copy.file, copy.direction) {
-        (Some(path), CopyDirection::From) => Some(open(path).await?),
+        (Some(path), CopyDirection::From) => Some((open(path).await?, path)),
         _ => None,
     };
     let (schema, default_ttl_s) = schema(session, &copy.table, copy_progress).await?;
@@ -74,8 +74,9 @@ async fn run(
         return copy::unload(cluster, schema, default_ttl_s, copy, copy_progress).await;
     }
 
-    if let Some(file) = file {
-        let mut records = RecordReader::new(file, &copy.format);
+    if let Some((file, path)) = file {
+        let input = copy::checked_file(file, path).await.with_context(|| path.display().to_string())?;
+        let mut records = RecordReader::new(input, &copy.format);
         return copy::load(cluster, schema, copy, &mut records, copy_progress).await;
     }
 
@@ -95,7 +96,8 @@ async fn run(
         let mut records = RecordReader::until_mark(Terminal::default(), bytes::BytesMut::new(), &copy.format);
         return copy::load(cluster, schema, copy, &mut records, copy_progress).await;
     }
-    let mut records = RecordReader::new(tokio::io::stdin(), &copy.format);
+    let input = copy::checked_stream(tokio::io::stdin()).await.context("STDIN")?;
+    let mut records = RecordReader::new(input, &copy.format);
     copy::load(cluster, schema, copy, &mut records, copy_progress).await
 }
 

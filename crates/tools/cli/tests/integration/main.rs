@@ -10,6 +10,7 @@ mod cqlsh;
 mod documents;
 mod export;
 mod fixture;
+mod gzip;
 mod key_value;
 mod local;
 mod local_commands;
