@@ -36,7 +36,9 @@ pub async fn run(args: GetArgs) -> anyhow::Result<ExitCode> {
     let keys = std::iter::once(&args.key).chain(&args.more_keys).map(|key| table.parse_key(key));
     let keys = keys.collect::<anyhow::Result<Vec<_>>>()?;
 
-    let reads = stream::iter(&keys).map(|key| read(&table, key, &args.member, table.remaining())).buffered(CONCURRENT_READS_MAX);
+    let reads = stream::iter(&keys)
+        .map(|key| read(&table, key, &args.member, table.remaining()))
+        .buffered(CONCURRENT_READS_MAX);
     let mut results = stream::iter(&keys).zip(reads);
     let mut status = ExitCode::SUCCESS;
     while let Some((key, found)) = results.next().await {

@@ -67,7 +67,9 @@ impl Drop for SortDirectory {
 /// Returns the directory for large temporary files.
 pub fn temporary_directory() -> PathBuf {
     // Unlike /tmp, it is usually not in memory.
-    std::env::var_os("TMPDIR").filter(|value| !value.is_empty()).map_or_else(|| "/var/tmp".into(), PathBuf::from)
+    std::env::var_os("TMPDIR")
+        .filter(|value| !value.is_empty())
+        .map_or_else(|| "/var/tmp".into(), PathBuf::from)
 }
 
 fn remove_abandoned(parent: &Path) -> io::Result<()> {

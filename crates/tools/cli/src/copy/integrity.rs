@@ -60,7 +60,9 @@ pub async fn checked_stream(mut stream: impl AsyncRead + Unpin + 'static) -> any
     let directory = temporary_directory();
     let cannot_copy = || {
         let directory = directory.display();
-        format!("cannot copy the gzip data to {directory} to check it: set TMPDIR to another directory, or name a file")
+        format!(
+            "cannot copy the gzip data to {directory} to check it: set TMPDIR to another directory, or name a file"
+        )
     };
     let mut file = File::from_std(tempfile::tempfile_in(&directory).with_context(cannot_copy)?);
     let mut stream = tokio::io::BufReader::with_capacity(1 << 20, &mut stream);

@@ -83,8 +83,10 @@ fn contradicts_meridiem(time: &BrokenDownTime, format: &str, text: &str) -> bool
     // Matched as plain text, the word leaves the hour alone.
     let spellings = (0..text.len()).filter_map(|at| text.get(at..at + word.len()));
     spellings.filter(|spelling| spelling.eq_ignore_ascii_case(word)).any(|spelling| {
-        let plain = MERIDIEM_DIRECTIVES.iter().fold(format.to_owned(), |plain, from| plain.replace(from, spelling));
-        BrokenDownTime::parse(plain, text).is_ok_and(|time| time.hour().is_some_and(|hour| impossible.contains(&hour)))
+        let plain =
+            MERIDIEM_DIRECTIVES.iter().fold(format.to_owned(), |plain, from| plain.replace(from, spelling));
+        BrokenDownTime::parse(plain, text)
+            .is_ok_and(|time| time.hour().is_some_and(|hour| impossible.contains(&hour)))
     })
 }
 

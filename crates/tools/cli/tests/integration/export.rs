@@ -270,7 +270,8 @@ fn an_export_warns_of_rows_that_would_get_the_default_ttl() {
         ("(k, c, v) VALUES (1, 1, 1)", "(k, c, v, TTL(k))", false),
     ] {
         let copy = |columns: &str, direction| format!("COPY t {columns} {direction} '{}';", file.display());
-        let (_, err) = run(host, &format!("TRUNCATE t; INSERT INTO t {row} USING TTL 0; {}", copy(columns, "TO")));
+        let (_, err) =
+            run(host, &format!("TRUNCATE t; INSERT INTO t {row} USING TTL 0; {}", copy(columns, "TO")));
         let warning = "1 row without a TTL would get the table's default TTL of 9000 s";
         assert_eq!(err.contains(warning), is_changed, "{row} as {columns}: {err}");
 

@@ -44,7 +44,10 @@ fn a_damaged_file_is_refused_before_its_first_row() {
             ("load", dunlin(&["load", file, "--table", "dunlin.kv", "--host", host])),
         ] {
             let (status, out, err) = outcome(&output);
-            assert!(status == 1 && out.is_empty() && err.contains("the gzip data is"), "{damage}, {way}: {err}");
+            assert!(
+                status == 1 && out.is_empty() && err.contains("the gzip data is"),
+                "{damage}, {way}: {err}"
+            );
             assert_eq!(run(&node, "scan --limit 1").1, "", "{damage}, {way}");
         }
     }

@@ -64,7 +64,10 @@ fn conditional_put_reports_whether_it_was_applied() {
 
     // A row without its value is missing for both commands.
     execute(&node, "INSERT INTO kv (key) VALUES ('empty')");
-    assert_eq!(run(&node, "get empty"), (1, String::new(), "no such key: empty in table dunlin.kv\n".to_owned()));
+    assert_eq!(
+        run(&node, "get empty"),
+        (1, String::new(), "no such key: empty in table dunlin.kv\n".to_owned())
+    );
     assert_eq!(run(&node, "put empty v --if-absent").0, 0);
 }
 
@@ -132,7 +135,10 @@ fn get_shows_several_keys_and_their_renewed_ttls() {
     let node = ServerProcess::plain();
     run(&node, "put a 1 --ttl 1000");
     run(&node, "put b x\ty");
-    assert_eq!(run(&node, "get b c a"), (1, "b\tx\\ty\na\t1\n".to_owned(), "no such key: c in table dunlin.kv\n".to_owned()));
+    assert_eq!(
+        run(&node, "get b c a"),
+        (1, "b\tx\\ty\na\t1\n".to_owned(), "no such key: c in table dunlin.kv\n".to_owned())
+    );
     assert_eq!(run(&node, "get a b --raw").0, 2);
 
     let ttl = |key| get_json(&node, key)["ttls"][0].as_u64().unwrap().next_multiple_of(1000);
@@ -183,5 +189,8 @@ fn conflicts_include_deletions_and_do_not_depend_on_the_equality_of_floats() {
     assert_eq!(get_json(&node, key)["concurrent_deletion"], true);
 
     run(&node, &format!("delete {key} --context {}", context(&node, key)));
-    assert_eq!(run(&node, &format!("get {key}")), (1, String::new(), "no such key: 1:1.5 in table dunlin.t\n".to_owned()));
+    assert_eq!(
+        run(&node, &format!("get {key}")),
+        (1, String::new(), "no such key: 1:1.5 in table dunlin.t\n".to_owned())
+    );
 }
