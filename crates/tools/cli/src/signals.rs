@@ -3,6 +3,8 @@
 use futures::FutureExt as _;
 use futures::future::select_all;
 use std::io::IsTerminal;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// SIGINT (Ctrl-C) and SIGTERM.
@@ -43,6 +45,57 @@ impl Signals {
             if self.next().now_or_never().is_none() {
                 return;
             }
+        }
+    }
+}
+
+/// Listener for SIGTERM and SIGHUP. Unlike with [`Signals`], they terminate the process again once it is dropped, and
+/// one that has arrived does so then.
+pub struct DeferredTermination {
+    signals: Signals,
+    received: Option<SignalKind>,
+}
+
+/// Whether there is no [`DeferredTermination`]. It is set up by the first.
+static TERMINATES_AT_ONCE: OnceLock<Arc<AtomicBool>> = OnceLock::new();
+
+impl DeferredTermination {
+    /// Starts to listen. Only one may exist at a time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a handler cannot be registered.
+    pub fn new() -> std::io::Result<DeferredTermination> {
+        let hangup = (!hangups_are_ignored()).then(SignalKind::hangup);
+        let kinds = Vec::from_iter(hangup.into_iter().chain([SignalKind::terminate()]));
+        let is_first = TERMINATES_AT_ONCE.get().is_none();
+        let at_once = TERMINATES_AT_ONCE.get_or_init(|| Arc::new(AtomicBool::new(true)));
+        for kind in kinds.iter().filter(|_| is_first) {
+            signal_hook::flag::register_conditional_default(kind.as_raw_value(), Arc::clone(at_once))?;
+        }
+        let signals = Signals::new(kinds)?;
+        at_once.store(false, Ordering::SeqCst);
+        Ok(DeferredTermination { signals, received: None })
+    }
+
+    /// Waits for a signal. Cancel-safe.
+    pub async fn next(&mut self) {
+        self.received = Some(self.signals.next_kind().await);
+    }
+
+    /// Stops deferring, and terminates the process if a signal has arrived.
+    pub async fn end(mut self) {
+        // The signal driver must run to deliver a signal that has just arrived.
+        tokio::task::yield_now().await;
+        self.next().now_or_never();
+    }
+}
+
+impl Drop for DeferredTermination {
+    fn drop(&mut self) {
+        TERMINATES_AT_ONCE.get().inspect(|at_once| at_once.store(true, Ordering::SeqCst));
+        if let Some(kind) = self.received {
+            let _ = signal_hook::low_level::emulate_default_handler(kind.as_raw_value());
         }
     }
 }

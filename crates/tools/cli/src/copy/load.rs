@@ -5,15 +5,19 @@ use super::layout::{FileLayout, read_layout};
 use super::mapping::Mapping;
 use super::progress::CopyProgress;
 use super::records::{FileRecord, RecordReader};
+use super::repeats::RepeatPolicy;
+use super::resume::{InputPrefix, ResumePoint};
 use super::rows::{AcceptedRecord, PendingRow, RowBuilder};
 use super::sender::RowSender;
 use super::statement::CopyStatement;
+use super::tally::CounterTally;
 use crate::progress::with_progress;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use dunlin_client::{FailoverConnection, TableSchema};
 use dunlin_terminal::{ProgressReporter, errln, printable};
 use dunlin_types::display::listed;
-use futures::future::try_join_all;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use std::cell::Cell;
 use std::io::IsTerminal as _;
 use std::sync::Arc;
@@ -29,14 +33,14 @@ const MEMORY_BYTES: u32 = 12 << 20;
 const ROW_BYTES_MIN: u32 = 1 << 10;
 
 /// Loads all rows of `records` into the table. `copy_progress` records how far the load got, even if this
-/// future is dropped.
+/// future is dropped. A load of counters also returns `Ok` once its [`CounterTally`] has stopped it.
 ///
 /// # Errors
 ///
 /// Fails if the columns do not match the table, the input or rejects file has an I/O error, or the cluster
 /// fails permanently or stalls. Rejected rows are not errors.
 pub async fn load<R: AsyncRead + Unpin>(
-    cluster: FailoverConnection,
+    mut cluster: FailoverConnection,
     schema: TableSchema,
     copy: &CopyStatement,
     records: &mut RecordReader<R>,
@@ -44,22 +48,49 @@ pub async fn load<R: AsyncRead + Unpin>(
 ) -> anyhow::Result<()> {
     let name = copy.file.as_ref().map_or_else(|| "STDIN".to_owned(), |path| path.display().to_string());
     let mapping = read_mapping(copy, &schema, records, copy_progress).await.with_context(|| name.clone())?;
-    let rows = RowBuilder::new(mapping, copy_progress.keeps_rows());
+    let mut rows = RowBuilder::new(mapping, copy_progress.keeps_rows());
+    let unfinished = if schema.has_counters() {
+        let policy = RepeatPolicy::of(&mut cluster, &schema).await?;
+        let point = match &copy.resume {
+            Some(path) => ResumePoint::open(path, &schema.name, policy)?,
+            None => ResumePoint::new(&schema.name, policy),
+        };
+        start_tally(copy, point, records, &mut rows, copy_progress).await.with_context(|| name.clone())?
+    } else {
+        ensure!(
+            copy.resume.is_none(),
+            "only a load of counters is resumed: omit resume, and load all rows again"
+        );
+        Vec::new()
+    };
 
     let mut queues = Vec::new();
     let mut senders = Vec::new();
     for number in 0..SENDERS {
         let (queue, receiver) = mpsc::unbounded_channel();
         queues.push(queue);
-        let may_resend = !schema.has_available_counters();
-        senders.push(RowSender::new(number, cluster.fork(number), receiver, may_resend, copy_progress).run());
+        senders
+            .push(RowSender::new(number, cluster.fork(number), receiver, copy_progress).run().boxed_local());
     }
 
     let position = Cell::new(0);
+    let reading = read(records, rows, unfinished, queues, copy_progress, &position);
+    let reading = async { reading.await.with_context(|| name.clone()) }.boxed_local();
     let work = async {
-        let reading = read(records, rows, queues, copy_progress, &position);
-        let reading = async { reading.await.with_context(|| name.clone()) };
-        futures::try_join!(reading, try_join_all(senders)).map(|_| ())
+        let mut tasks = FuturesUnordered::from_iter(senders.into_iter().chain([reading]));
+        let mut outcome = Ok(());
+        while let Some(done) = tasks.next().await {
+            match (done, copy_progress.tally.get()) {
+                (Ok(()), _) => {}
+                (Err(error), None) => return Err(error),
+                // The other tasks finish their rows, whose outcome would otherwise be unknown.
+                (Err(error), Some(tally)) => {
+                    tally.stop();
+                    outcome = outcome.and(Err(error));
+                }
+            }
+        }
+        outcome
     };
 
     let metadata = copy.file.as_ref().and_then(|path| path.metadata().ok());
@@ -96,9 +127,58 @@ pub async fn read_mapping<R: AsyncRead + Unpin>(
     Ok(mapping)
 }
 
+/// Begins the account of a load of counters at `point`. It skips the records before that, and returns the unfinished
+/// rows among them.
+async fn start_tally<R: AsyncRead + Unpin>(
+    copy: &CopyStatement,
+    point: ResumePoint,
+    records: &mut RecordReader<R>,
+    rows: &mut RowBuilder,
+    copy_progress: &CopyProgress,
+) -> anyhow::Result<Vec<PendingRow>> {
+    rows.first_increment = point.first_request;
+    let (mut read, mut unfinished) = (InputPrefix::default(), Vec::new());
+    while read.records < point.read.records
+        && let Some(record) = records.next().await?
+    {
+        read.push(&record);
+        // Finished rows are converted too, because they decide whether a static value is added again.
+        let accepted = record.cells.and_then(|cells| rows.push(record.line, &record.raw, &cells));
+        if point.unfinished.contains_key(&record.line) {
+            unfinished.push(accepted.with_context(|| format!("{} {}", records.unit(), record.line)));
+        }
+    }
+    ensure!(
+        read == point.read,
+        "its first {} rows are not those that the interrupted load has read: resume with the same rows and options",
+        point.read.records
+    );
+    let unfinished = unfinished.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+
+    if let Some(path) = &copy.resume {
+        std::fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display()))?;
+    }
+    copy_progress.tally.get_or_init(|| CounterTally::new(point, records.next_line()));
+    Ok(unfinished.into_iter().flat_map(|accepted| accepted.ready).flatten().collect())
+}
+
+/// Returns the next record to load, or `None` at the end of the input and once a load of counters is stopped.
+async fn next_record<R: AsyncRead + Unpin>(
+    records: &mut RecordReader<R>,
+    copy_progress: &CopyProgress,
+) -> std::io::Result<Option<FileRecord>> {
+    let Some(tally) = copy_progress.tally.get() else { return records.next().await };
+    let Some(record) = tally.unless_stopped(records.next()).await.transpose()? else { return Ok(None) };
+    record.iter().for_each(|record| tally.begin(record));
+    // The last line need not end with a line break.
+    tally.next_line.set(record.as_ref().map(|record| records.next_line().max(record.line + 1)));
+    Ok(record)
+}
+
 async fn read<R: AsyncRead + Unpin>(
     records: &mut RecordReader<R>,
     mut rows: RowBuilder,
+    unfinished: Vec<PendingRow>,
     queues: Vec<mpsc::UnboundedSender<PendingRow>>,
     copy_progress: &CopyProgress,
     position: &Cell<u64>,
@@ -112,7 +192,10 @@ async fn read<R: AsyncRead + Unpin>(
         let _ = queues[row.key_hash as usize % SENDERS].send(row);
     };
 
-    while let Some(FileRecord { line, raw, cells }) = records.next().await? {
+    for row in unfinished {
+        dispatch(row).await;
+    }
+    while let Some(FileRecord { line, raw, cells }) = next_record(records, copy_progress).await? {
         position.set(records.file_position());
         match cells.and_then(|cells| rows.push(line, &raw, &cells)) {
             Ok(AcceptedRecord { writes, ready }) => {

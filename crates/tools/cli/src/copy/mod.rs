@@ -6,7 +6,8 @@
 //! [`values`] validate cells, [`rows`] and [`writes`] build statements, and [`sender`]s pipeline them. A row that
 //! fails transiently (node failure, timeout) is retried, with the same request id where a duplicate write
 //! would create a sibling. An invalid row is counted and reported with its line number while the rest is
-//! loaded; [`progress`] tracks both.
+//! loaded; [`progress`] tracks both. An increment must count once, so a load of counters also keeps a [`tally`], sends a
+//! row again only if [`repeats`] allows it, and leaves a file from which to [`resume`] if it ends early.
 //!
 //! TO ([`unload`]): pages through the table into an [`output`], and watches for [`losses`].
 //!
@@ -32,11 +33,14 @@ mod numbers;
 mod output;
 mod progress;
 pub mod records;
+mod repeats;
+mod resume;
 mod rows;
 mod scanner;
 mod sender;
 mod spelling;
 mod statement;
+mod tally;
 mod timestamps;
 mod unload;
 pub mod values;

@@ -1,9 +1,11 @@
 //! Progress tracking for COPY: row counts, rejected rows and stalled connections.
 
 use super::statement::CopyStatement;
+use super::tally::CounterTally;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use std::cell::{Cell, RefCell};
+use dunlin_terminal::{errln, printable};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
@@ -32,6 +34,10 @@ pub struct CopyProgress {
     /// Start time and reason of the current stall of each connection.
     waits: RefCell<BTreeMap<usize, (Instant, String)>>,
     rejects: RefCell<Rejects>,
+    /// The account of a load of counters, from the moment at which it may send rows.
+    pub tally: OnceCell<CounterTally>,
+    /// Number of the rejected rows that may have been added to counters.
+    pub unknown: Cell<u64>,
 }
 
 #[derive(Default)]
@@ -43,7 +49,7 @@ struct Rejects {
 
 impl CopyProgress {
     /// Creates the progress state of a COPY, and its rejects file if it has one. Creating that file truncates it, so
-    /// it must not be the input.
+    /// it must not be the input. A resumed load appends to it instead.
     ///
     /// # Errors
     ///
@@ -56,9 +62,18 @@ impl CopyProgress {
                 "cannot write rejected rows to {}: it is the input file; choose another file",
                 path.display()
             );
-            let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
-            let mut file = BufWriter::new(file);
-            file.write_all(b"line,reason,row\n")?;
+            let is_resumed = copy.resume.is_some();
+            ensure!(
+                copy.resume.as_deref().is_none_or(|resume| !is_input(path, Some(resume))),
+                "cannot write rejected rows to {}: it is the file of resume; choose another file",
+                path.display()
+            );
+            let file =
+                File::options().create(true).write(true).append(is_resumed).truncate(!is_resumed).open(path);
+            let mut file = BufWriter::new(file.with_context(|| format!("cannot write {}", path.display()))?);
+            if file.get_ref().metadata()?.len() == 0 {
+                file.write_all(b"line,reason,row\n")?;
+            }
             copy_progress.rejects.borrow_mut().file = Some((path.to_owned(), file));
         }
         Ok(copy_progress)
@@ -85,6 +100,9 @@ impl CopyProgress {
     /// loaded.
     pub fn done(&self, line: u64, rows: u64) {
         self.rows.set(self.rows.get() + rows);
+        if let Some(tally) = self.tally.get() {
+            tally.finish(line);
+        }
         if let Entry::Occupied(mut writes) = self.pending.borrow_mut().entry(line) {
             *writes.get_mut() -= 1;
             if *writes.get() == 0 {
@@ -93,17 +111,24 @@ impl CopyProgress {
         }
     }
 
-    /// Records a rejected row and appends it to the rejects file, if there is one.
+    /// Records a rejected row and appends it to the rejects file, if there is one. The reason says so if the row
+    /// may have been added to counters.
     ///
     /// # Errors
     ///
     /// Fails if the rejects file cannot be written.
     pub fn reject(&self, line: u64, reason: &str, raw: &Bytes) -> anyhow::Result<()> {
+        let is_unknown = self.tally.get().is_some_and(|tally| tally.is_unknown(line));
+        self.unknown.set(self.unknown.get() + u64::from(is_unknown));
+        let reason = if is_unknown { &format!("the row may have been added: {reason}") } else { reason };
         self.done(line, 0);
         self.lines.set(self.lines.get().max(line));
         let mut rejects = self.rejects.borrow_mut();
         rejects.count += 1;
-        if rejects.shown.len() < SHOWN_MAX {
+        if self.tally.get().is_some() && rejects.file.is_none() {
+            // A load of counters cannot be repeated to find the other rejected rows.
+            errln!("{} {line}: {}", self.unit.get(), printable(reason));
+        } else if rejects.shown.len() < SHOWN_MAX {
             rejects.shown.push(format!("{} {line}: {reason}", self.unit.get()));
         }
         let Some((path, file)) = &mut rejects.file else { return Ok(()) };
@@ -173,7 +198,7 @@ impl CopyProgress {
         let more = count - lines.len() as u64;
         match &rejects.file {
             Some((path, _)) if count > 0 => lines.push(format!("all {count} are in {}", path.display())),
-            None if more > 0 => {
+            None if more > 0 && self.tally.get().is_none() => {
                 lines.push(format!("and {more} more; use WITH rejects = 'file' to save them all"))
             }
             _ => {}

@@ -139,6 +139,11 @@ impl<R: AsyncRead + Unpin> RecordReader<R> {
         self.place.lines
     }
 
+    /// Returns the least [`FileRecord::line`] that the next record can have.
+    pub fn next_line(&self) -> u64 {
+        1 + if self.is_array { self.place.records } else { self.place.lines }
+    }
+
     /// Returns what [`FileRecord::line`] counts, once a record has been asked for.
     pub fn unit(&self) -> &'static str {
         if self.is_array { "object" } else { "line" }
@@ -247,7 +252,8 @@ impl<R: AsyncRead + Unpin> RecordReader<R> {
             return Err(io::Error::new(ErrorKind::InvalidData, message));
         }
         if starts_like_gzip(&self.buffer) {
-            let message = "the rows are compressed twice, or compressed within a script: decompress them with gzip -d";
+            let message =
+                "the rows are compressed twice, or compressed within a script: decompress them with gzip -d";
             return Err(io::Error::new(ErrorKind::InvalidData, message));
         }
         if self.buffer.starts_with(MARK) {

@@ -12,6 +12,7 @@ use dunlin_types::display::listed;
 use dunlin_types::limits::{self, SIBLINGS_MAX};
 use std::hash::{BuildHasher, RandomState};
 use tokio::sync::OwnedSemaphorePermit;
+use uuid::Uuid;
 
 /// A row of a COPY FROM that is waiting to be written to the table.
 pub struct PendingRow {
@@ -103,6 +104,8 @@ pub struct RowBuilder {
     mapping: Mapping,
     writer: StatementWriter,
     keeps_raw: bool,
+    /// The request id of an increment is this number plus its line, so that a resumed load has the same ids.
+    pub first_increment: u128,
     hasher: RandomState,
     /// The most recent row, and the most recent static values.
     open: [SiblingGroup; 2],
@@ -158,7 +161,14 @@ impl RowBuilder {
     /// Creates a row builder; `keeps_raw` retains each record's bytes for the rejects file.
     pub fn new(mapping: Mapping, keeps_raw: bool) -> RowBuilder {
         let writer = StatementWriter::new(&mapping);
-        RowBuilder { mapping, writer, keeps_raw, hasher: RandomState::new(), open: Default::default() }
+        RowBuilder {
+            mapping,
+            writer,
+            keeps_raw,
+            first_increment: 0,
+            hasher: RandomState::new(),
+            open: Default::default(),
+        }
     }
 
     /// Validates a record and adds its writes.
@@ -173,7 +183,7 @@ impl RowBuilder {
         let statics = statics.filter(|statics| row.is_none() || self.open[1].values.last() != Some(statics));
 
         if self.mapping.schema.has_counters() {
-            let (statement, hash) = self.increments(statics, row.as_ref())?;
+            let (statement, hash) = self.increments(line, statics, row.as_ref())?;
             let row = PendingRow::new(line, hash, ImportedRow::Single(statement), raw);
             // In a batch, a retry could have another request id.
             return Ok(AcceptedRecord {
@@ -250,6 +260,7 @@ impl RowBuilder {
     /// because increments commute and none replaces another.
     fn increments(
         &mut self,
+        line: u64,
         statics: Option<RecordValues>,
         row: Option<&RecordValues>,
     ) -> anyhow::Result<(String, u64)> {
@@ -273,7 +284,7 @@ impl RowBuilder {
             self.open[1].values = vec![statics];
         }
         let table = &mapping.schema.name;
-        let id = self.writer.next_request();
+        let id = Uuid::from_u128(self.first_increment.wrapping_add(line.into()));
         let assignments = listed(assignments);
         Ok((
             format!("UPDATE {table} USING REQUEST '{id}' SET {assignments} WHERE {condition}"),
@@ -349,12 +360,13 @@ mod tests {
     fn every_row_is_added_to_counters_and_a_repeated_static_value_once() {
         let mut rows = builder("k int partition_key, c int asc, s counter static, n counter regular");
         let mut last_hash = None;
-        for (line, expected) in [
+        let records = [
             ("1,2,9,-3", "s += 9, n += -3 WHERE k = 1 AND c = 2"),
             ("1,2,9,4", "n += 4 WHERE k = 1 AND c = 2"),
             ("2,,9,", "s += 9 WHERE k = 2"),
-        ] {
-            let row = push(&mut rows, line);
+        ];
+        for (at, (line, expected)) in records.into_iter().enumerate() {
+            let row = push(&mut rows, &("\n".repeat(at) + line));
             let ImportedRow::Single(statement) = &row.write else { panic!("{line}") };
             assert_eq!(statement.split_once("' SET ").unwrap().1, expected);
             assert!(row.skip_batching && last_hash.replace(row.key_hash) != Some(row.key_hash));

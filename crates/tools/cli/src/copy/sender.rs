@@ -1,9 +1,12 @@
 //! One connection of a COPY FROM: pipelines many rows while writing the rows of each key in order.
 
 use super::progress::{CopyProgress, STALL_TIMEOUT};
+use super::repeats::only_cell;
 use super::rows::{ImportedRow, PendingRow, SiblingWrites};
 use anyhow::bail;
-use dunlin_client::{ClientError, Connection, ErrorReply, FailoverConnection, StatementReply};
+use dunlin_client::{
+    ClientError, Connection, DATA_CENTER_QUERY, ErrorReply, FailoverConnection, StatementReply,
+};
 use dunlin_types::{Backoff, ErrorCode};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -20,17 +23,14 @@ const BATCH_BYTES: usize = 64 << 10;
 const SMALL_BYTES: usize = 4 << 10;
 /// Backoff after consecutive transient failures.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_secs(1) };
-/// Why a load of counters that need no majority ends when the outcome of a row is unknown.
-const UNKNOWN_COUNT: &str =
-    "some rows may have been added, and would count twice if sent again: truncate the table and start again";
+/// Why an increment whose outcome is unknown is rejected instead of repeated.
+const NOT_REPEATED: &str = "it would count twice if it was, so it is not sent again; check its counter";
 
 /// Sends COPY rows from a queue over one connection, with batching, retries and failover.
 pub struct RowSender<'t> {
     number: usize,
     failover: FailoverConnection,
     rows: mpsc::UnboundedReceiver<PendingRow>,
-    /// Whether a row that may have been applied can be sent again.
-    may_resend: bool,
     copy_progress: &'t CopyProgress,
     /// Rows not yet sent; rows of the same key are in file order.
     waiting: VecDeque<PendingRow>,
@@ -42,6 +42,8 @@ pub struct RowSender<'t> {
     busy: BTreeSet<u64>,
     /// Number of consecutive transient failures, which determines the backoff.
     consecutive_failures: u32,
+    /// Number of connections that have failed since the last response of a serving node.
+    lost_connections: u32,
 }
 
 /// A transient failure after which the affected rows are retried.
@@ -49,6 +51,8 @@ struct TransientFailure {
     reason: String,
     /// The retry delay requested by the node, if any.
     retry_after: Option<Duration>,
+    /// Whether the node has answered, but may be cut off from the replicas or about to stop.
+    suspects_node: bool,
 }
 
 impl<'t> RowSender<'t> {
@@ -57,20 +61,19 @@ impl<'t> RowSender<'t> {
         number: usize,
         failover: FailoverConnection,
         rows: mpsc::UnboundedReceiver<PendingRow>,
-        may_resend: bool,
         copy_progress: &'t CopyProgress,
     ) -> RowSender<'t> {
         RowSender {
             number,
             failover,
             rows,
-            may_resend,
             copy_progress,
             waiting: VecDeque::new(),
             queued: BTreeSet::new(),
             sent: VecDeque::new(),
             busy: BTreeSet::new(),
             consecutive_failures: 0,
+            lost_connections: 0,
         }
     }
 
@@ -126,8 +129,10 @@ impl<'t> RowSender<'t> {
     /// Sends the rows that can be sent, then receives responses until there is capacity for more. Returns a
     /// transient failure if one occurred; an error aborts the load.
     async fn exchange(&mut self) -> anyhow::Result<Option<TransientFailure>> {
-        if let Err(error) = self.failover.connect().await {
-            return self.handle_connection_error(error).map(Some);
+        match self.connect().await {
+            Ok(None) => {}
+            Ok(failure) => return Ok(failure),
+            Err(error) => return self.handle_connection_error(error).map(Some),
         }
 
         if self.sent.is_empty()
@@ -137,7 +142,7 @@ impl<'t> RowSender<'t> {
         }
 
         if !self.should_wait_for_batch(0)
-            && self.fill()
+            && self.fill()?
             && let Err(error) = connection_of(&mut self.failover).flush().await
         {
             return self.handle_connection_error(error).map(Some);
@@ -157,6 +162,23 @@ impl<'t> RowSender<'t> {
         Ok(failure_to_retry)
     }
 
+    /// Opens the connection if necessary. At a local level, a load of counters passes over the nodes of other data
+    /// centres, which would not recognise a repeated row.
+    async fn connect(&mut self) -> Result<Option<TransientFailure>, ClientError> {
+        let is_new = self.failover.connection().is_none();
+        let connection = self.failover.connect().await?;
+        let own = self.copy_progress.tally.get().and_then(|tally| tally.policy.data_center.as_deref());
+        if is_new
+            && let Some(own) = own
+            && only_cell(&connection.execute(DATA_CENTER_QUERY).await?) != Some(own)
+        {
+            let reason = format!("{} is not in the data centre {own}", connection.addr());
+            self.failover.fail_over();
+            return Ok(Some(TransientFailure { reason, retry_after: None, suspects_node: false }));
+        }
+        Ok(None)
+    }
+
     /// Returns whether to delay a few small rows to fill a batch; more rows arrive while responses are
     /// outstanding. `more` is the number of rows that are still in the queue.
     fn should_wait_for_batch(&self, more: usize) -> bool {
@@ -167,8 +189,9 @@ impl<'t> RowSender<'t> {
 
     /// Queues waiting rows on the connection, in order, skipping keys that are in flight, and returns whether any
     /// were queued. Stops at a row with several concurrent values, which is sent only when nothing is in flight.
-    fn fill(&mut self) -> bool {
-        let RowSender { waiting, sent, busy, failover, .. } = self;
+    /// An increment that could count twice is rejected instead.
+    fn fill(&mut self) -> anyhow::Result<bool> {
+        let RowSender { waiting, sent, busy, failover, copy_progress, .. } = self;
         let connection = connection_of(failover);
         let mut later = VecDeque::new();
         // Once a row is deferred, later rows of the same key are deferred too.
@@ -180,6 +203,9 @@ impl<'t> RowSender<'t> {
             && let Some(mut row) = waiting.pop_front()
         {
             match &row.write {
+                _ if copy_progress.tally.get().is_some_and(|tally| !tally.try_send(row.line)) => {
+                    copy_progress.reject(row.line, NOT_REPEATED, &row.raw)?;
+                }
                 ImportedRow::Siblings(_) => {
                     waiting.push_front(row);
                     break;
@@ -206,7 +232,7 @@ impl<'t> RowSender<'t> {
         while let Some(row) = later.pop_back() {
             waiting.push_front(row);
         }
-        sent.len() > before
+        Ok(sent.len() > before)
     }
 
     /// Receives the next response, reporting the wait to the progress display every second.
@@ -238,6 +264,14 @@ impl<'t> RowSender<'t> {
         for row in &rows {
             self.busy.remove(&row.key_hash);
         }
+        let failure = outcome.as_ref().err();
+        if failure.is_none_or(|failure| failure.kind() != Some(ErrorCode::NotReady)) {
+            self.lost_connections = 0;
+        }
+        let tally = self.copy_progress.tally.get();
+        if let Some((tally, failure)) = tally.zip(failure) {
+            rows.iter().for_each(|row| tally.fail(row.line, failure.maybe_applied()));
+        }
 
         match outcome {
             Ok(_) => {
@@ -246,10 +280,7 @@ impl<'t> RowSender<'t> {
                     self.done(row);
                 }
             }
-            Err(failure) if !self.may_resend && failure.maybe_applied() => {
-                bail!("{failure}; {UNKNOWN_COUNT}")
-            }
-            Err(failure) if is_transient(&failure) => {
+            Err(failure) if is_transient(&failure) || tally.is_some() && failure.maybe_applied() => {
                 // Requeue at the front, ahead of later rows with the same keys.
                 for row in rows.into_iter().rev() {
                     self.waiting.push_front(row);
@@ -352,8 +383,12 @@ impl<'t> RowSender<'t> {
     /// Requeues the rows in flight and fails over to the next node. Fails if the error is permanent, so that
     /// another connection would not help.
     fn handle_connection_error(&mut self, error: ClientError) -> anyhow::Result<TransientFailure> {
-        if !self.may_resend && !self.sent.is_empty() {
-            bail!("{error}; {UNKNOWN_COUNT}");
+        self.lost_connections += 1;
+        if let Some(tally) = self.copy_progress.tally.get() {
+            self.sent.iter().flatten().for_each(|row| tally.fail(row.line, true));
+            if self.lost_connections > 1 {
+                tally.lose_cached_ids();
+            }
         }
         for row in self.sent.drain(..).rev().flat_map(|rows| rows.into_iter().rev()) {
             self.waiting.push_front(row);
@@ -364,14 +399,18 @@ impl<'t> RowSender<'t> {
             return Err(error.into());
         }
         self.failover.fail_over();
-        Ok(TransientFailure { reason: error.to_string(), retry_after: None })
+        Ok(TransientFailure { reason: error.to_string(), retry_after: None, suspects_node: false })
     }
 
     /// Backs off after a transient failure; fails once no progress has been made for `STALL_TIMEOUT`.
     async fn back_off(&mut self, failure_to_retry: TransientFailure) -> anyhow::Result<()> {
-        let TransientFailure { reason, retry_after } = failure_to_retry;
+        let TransientFailure { reason, retry_after, suspects_node } = failure_to_retry;
         if self.copy_progress.record_stall(self.number, reason.clone()) > STALL_TIMEOUT {
             bail!("gave up after {} s in which no row could be written: {reason}", STALL_TIMEOUT.as_secs());
+        }
+        if suspects_node && self.consecutive_failures > 0 {
+            debug_assert!(self.sent.is_empty(), "all responses are received after a failure");
+            self.failover.fail_over();
         }
         let pause = BACKOFF.delay(self.consecutive_failures);
         self.consecutive_failures += 1;
@@ -420,5 +459,6 @@ fn is_transient(failure: &ErrorReply) -> bool {
 }
 
 fn transient_failure(failure: &ErrorReply) -> TransientFailure {
-    TransientFailure { reason: failure.to_string(), retry_after: failure.retry_after() }
+    let suspects_node = !matches!(failure.kind(), Some(ErrorCode::Overloaded | ErrorCode::DiskFull));
+    TransientFailure { reason: failure.to_string(), retry_after: failure.retry_after(), suspects_node }
 }

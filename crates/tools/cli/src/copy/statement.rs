@@ -88,6 +88,8 @@ pub struct CopyStatement {
     pub format: FileFormat,
     /// File that receives the rows that cannot be loaded.
     pub rejects: Option<PathBuf>,
+    /// File that an interrupted load of counters has left, and from which this one continues.
+    pub resume: Option<PathBuf>,
 }
 
 impl CopyStatement {
@@ -108,6 +110,7 @@ impl CopyStatement {
         let parsed =
             parsed.map_err(|error| anyhow!("invalid --table, --columns or --with: {}", error.message))?;
         anyhow::ensure!(!(header && parsed.format.is_json), "JSON lines have no header: omit --header");
+        anyhow::ensure!(parsed.resume.is_none(), "resume is an option of COPY in `dunlin shell`");
         Ok(CopyStatement {
             file: Some(file.to_owned()),
             header: header.then_some(true).or(parsed.header),
@@ -130,7 +133,7 @@ const UNSUPPORTED_OPTIONS: [(&str, &str); 6] = [
 ];
 
 const OPTIONS: &str = "header, delimiter, quote, escape, null, datetimeformat, decimalsep, skipunknown, spreadsheet, \
-    format, encoding, source and rejects";
+    format, encoding, source, rejects and resume";
 /// The options that do not apply to JSON lines.
 const CSV_OPTIONS: [&str; 6] = ["header", "delimiter", "quote", "escape", "null", "source"];
 
@@ -185,6 +188,7 @@ impl CopyParser<'_> {
             has_delimiter: false,
             format,
             rejects: None,
+            resume: None,
         };
         self.options(&mut copy)?;
         Ok(copy)
@@ -293,7 +297,9 @@ impl CopyParser<'_> {
                     return Err(SyntaxError::at(self.text, self.token.start, message));
                 }
             }
-            "rejects" | "source" | "decimalsep" | "skipunknown" if copy.direction == CopyDirection::To => {
+            "rejects" | "resume" | "source" | "decimalsep" | "skipunknown"
+                if copy.direction == CopyDirection::To =>
+            {
                 return Err(SyntaxError::at(
                     self.text,
                     start,
@@ -306,6 +312,7 @@ impl CopyParser<'_> {
                 _ => return Err(self.expected("decimalsep = '.' or decimalsep = ','")),
             },
             "rejects" => copy.rejects = Some(PathBuf::from(self.text_of(keyword)?)),
+            "resume" => copy.resume = Some(PathBuf::from(self.text_of(keyword)?)),
             "source" if self.text_of(keyword)? == "cqlsh" => copy.format.dialect.is_from_cqlsh = true,
             "source" => return Err(self.expected("source = 'cqlsh'")),
             _ => {

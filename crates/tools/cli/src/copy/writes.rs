@@ -77,7 +77,7 @@ impl StatementWriter {
     }
 
     /// Returns a request id that no other statement has.
-    pub fn next_request(&mut self) -> Uuid {
+    fn next_request(&mut self) -> Uuid {
         self.request_id = self.request_id.wrapping_add(1);
         Uuid::from_u128(self.request_id)
     }

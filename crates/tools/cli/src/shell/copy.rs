@@ -7,12 +7,14 @@ use super::state::ShellState;
 use crate::copy::records::RecordReader;
 use crate::copy::{self, CopyDirection, CopyProgress, CopyStatement};
 use crate::output::RowFormat;
-use anyhow::{Context as _, bail};
+use crate::signals::{DeferredTermination, Signals};
+use anyhow::{Context as _, anyhow, bail};
 use dunlin_client::{ErrorReply, TableName, TableSchema};
 use dunlin_cql::Literal;
 use dunlin_cql::syntax::statement::{CreateTable, OptionValue};
 use dunlin_terminal::{ProgressReporter, StdoutError, errln, explain, outln_or_stop, printable};
 use dunlin_types::display::format_count;
+use futures::future::OptionFuture;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
 use std::io::{IsTerminal, Read as _};
@@ -22,6 +24,9 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Sleep;
+
+/// Time within which a second SIGINT is taken for a copy of the first, as from a program that forwards it.
+const ECHO_INTERVAL: Duration = Duration::from_millis(200);
 
 impl ShellState {
     /// Runs a COPY and reports what happened to its rows, even if it fails or is interrupted.
@@ -42,18 +47,49 @@ impl ShellState {
 
         let copy_progress = CopyProgress::start(&copy)?;
         let started = Instant::now();
+        // An export to a stream has nothing to tidy up, and cannot notice a signal while its write is blocked.
+        let defers = copy.direction == CopyDirection::From || is_atomic_output(&copy);
+        let mut termination = defers.then(DeferredTermination::new).transpose()?;
         let work = run(&mut self.session, ctx, &copy, &copy_progress);
-        let end = tokio::select! {
-            biased;
-            () = self.interrupts.next() => None,
-            done = work => match done {
-                Err(error) if error.is::<StdoutError>() => return Err(error),
-                done => Some(done),
-            },
-        };
-
-        report(ctx, &copy, &copy_progress, started.elapsed(), end)
+        let status =
+            match until_stopped(work, &copy_progress, &mut self.interrupts, termination.as_mut()).await {
+                Some(Err(error)) if error.is::<StdoutError>() => Err(error),
+                end => report(ctx, &copy, &copy_progress, started.elapsed(), end),
+            };
+        OptionFuture::from(termination.map(DeferredTermination::end)).await;
+        status
     }
+}
+
+/// Runs a COPY; `None` if a signal has stopped it. A load of counters first finishes the rows that it has read, unless
+/// Ctrl-C is pressed once more.
+async fn until_stopped(
+    work: impl Future<Output = anyhow::Result<()>>,
+    copy_progress: &CopyProgress,
+    interrupts: &mut Signals,
+    termination: Option<&mut DeferredTermination>,
+) -> Option<anyhow::Result<()>> {
+    tokio::pin!(work);
+    tokio::select! {
+        biased;
+        () = interrupts.next() => {}
+        Some(()) = OptionFuture::from(termination.map(DeferredTermination::next)) => {}
+        done = &mut work => return Some(done),
+    }
+
+    copy_progress.tally.get()?.stop();
+    errln!("finishing the rows that were read; Ctrl-C stops at once, and leaves some outcomes unknown");
+    let insistence = async {
+        tokio::time::sleep(ECHO_INTERVAL).await;
+        interrupts.discard_pending().await;
+        interrupts.next().await;
+    };
+    tokio::select! {
+        biased;
+        done = work => done.err().inspect(|error| errln!("COPY: {}", printable(&explain(error)))),
+        () = insistence => None,
+    };
+    None
 }
 
 async fn run(
@@ -122,7 +158,9 @@ async fn schema(
         .with_context(|| format!("cannot parse the definition of {table} returned by the node"))?;
     let listed = query_with_retry(session, &TableSchema::query(&qualified), copy_progress).await?;
     let default_ttl_s = options.iter().find_map(|option| match option.value {
-        OptionValue::Literal(Literal::Integer(seconds @ 1..)) if option.name == "default_time_to_live" => Some(seconds),
+        OptionValue::Literal(Literal::Integer(seconds @ 1..)) if option.name == "default_time_to_live" => {
+            Some(seconds)
+        }
         _ => None,
     });
     let schema = TableSchema::find(&listed, &qualified);
@@ -177,29 +215,28 @@ fn report(
     if is_load {
         summary += &format!(", {rejected} rejected");
     }
+    if let unknown @ 1.. = copy_progress.unknown.get() {
+        summary += &format!(", of which {unknown} may have been added");
+    }
 
-    let rest = match copy_progress.pending() {
-        _ if !is_load && is_atomic_output(copy) => "; no file was written".to_owned(),
-        _ if !is_load => "; the output is incomplete".to_owned(),
-        0 => String::new(),
-        n => format!(
-            "; every row before {} {} is done, {n} others were in flight and may have been written",
-            copy_progress.unit.get(),
-            copy_progress.done_before()
-        ),
-    };
-
+    let tally = copy_progress.tally.get();
+    let end = end.map(|done| match tally {
+        Some(tally) if !tally.is_complete() => done.and(Err(anyhow!(
+            "stopped, because the outcome of a row is unknown. Rows are repeated only at QUORUM with three replicas"
+        ))),
+        _ => done,
+    });
     match end {
         Some(Ok(())) => {}
         None => {
-            errln!("cancelled: {summary}{rest}");
+            errln!("cancelled: {summary}{}", settle_rest(copy, copy_progress));
             return Ok(ExecutionStatus::Interrupted);
         }
         Some(Err(error)) => {
             let prefix = if copy.file.is_none() || rows > 0 { "COPY: " } else { "" };
             ctx.fail(format!("{prefix}{}", explain(&error)));
-            if rows > 0 || rejected > 0 || copy_progress.pending() > 0 {
-                errln!("{summary}{rest}");
+            if rows > 0 || rejected > 0 || copy_progress.pending() > 0 || tally.is_some() {
+                errln!("{summary}{}", settle_rest(copy, copy_progress));
             }
             return Ok(ExecutionStatus::Failed);
         }
@@ -216,6 +253,21 @@ fn report(
         _ => outln_or_stop!("{summary}")?,
     }
     Ok(if is_saved && rejected == 0 { ExecutionStatus::Done } else { ExecutionStatus::Failed })
+}
+
+/// Says what a COPY that has ended early leaves undone. A load of counters saves that in a file.
+fn settle_rest(copy: &CopyStatement, copy_progress: &CopyProgress) -> String {
+    let (is_load, unit) = (copy.direction == CopyDirection::From, copy_progress.unit.get());
+    match (copy_progress.tally.get(), copy_progress.pending()) {
+        (Some(tally), _) => format!("; {}", tally.save(unit, copy.resume.as_deref())),
+        _ if !is_load && is_atomic_output(copy) => "; no file was written".to_owned(),
+        _ if !is_load => "; the output is incomplete".to_owned(),
+        (None, 0) => String::new(),
+        (None, n) => format!(
+            "; every row before {unit} {} is done, {n} others were in flight and may have been written",
+            copy_progress.done_before()
+        ),
+    }
 }
 
 /// Returns whether a COPY TO writes a regular file, which appears only when it is complete. Standard output,

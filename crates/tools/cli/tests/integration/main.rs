@@ -6,6 +6,7 @@ mod bench;
 mod command;
 mod coordinator;
 mod copy;
+mod counter_load;
 mod cqlsh;
 mod documents;
 mod export;
