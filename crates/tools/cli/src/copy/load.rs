@@ -8,7 +8,7 @@ use super::records::{FileRecord, RecordReader};
 use super::repeats::RepeatPolicy;
 use super::resume::{InputPrefix, ResumePoint};
 use super::rows::{AcceptedRecord, PendingRow, RowBuilder};
-use super::sender::RowSender;
+use super::sender::{COUNTER_WINDOW, RowSender};
 use super::statement::CopyStatement;
 use super::tally::CounterTally;
 use crate::progress::with_progress;
@@ -31,6 +31,8 @@ const SENDERS: usize = 4;
 const MEMORY_BYTES: u32 = 12 << 20;
 /// Minimum size charged to the memory budget per row, which also limits the number of buffered rows.
 const ROW_BYTES_MIN: u32 = 1 << 10;
+/// The same for an increment. Few are read ahead, because a load that is stopped finishes them all.
+const INCREMENT_BYTES_MIN: u32 = MEMORY_BYTES / (2 * SENDERS * COUNTER_WINDOW) as u32;
 
 /// Loads all rows of `records` into the table. `copy_progress` records how far the load got, even if this
 /// future is dropped. A load of counters also returns `Ok` once its [`CounterTally`] has stopped it.
@@ -184,9 +186,10 @@ async fn read<R: AsyncRead + Unpin>(
     position: &Cell<u64>,
 ) -> anyhow::Result<()> {
     let memory = Arc::new(Semaphore::new(MEMORY_BYTES as usize));
+    let least = if copy_progress.tally.get().is_some() { INCREMENT_BYTES_MIN } else { ROW_BYTES_MIN };
     let dispatch = async |mut row: PendingRow| {
         // Cap the charge at the whole budget, or an oversized row would wait forever.
-        let bytes = u32::try_from(row.bytes()).unwrap_or(u32::MAX).clamp(ROW_BYTES_MIN, MEMORY_BYTES);
+        let bytes = u32::try_from(row.bytes()).unwrap_or(u32::MAX).clamp(least, MEMORY_BYTES);
         row.memory = memory.clone().acquire_many_owned(bytes).await.ok();
         // A closed queue means that the sender failed; it reports its own error.
         let _ = queues[row.key_hash as usize % SENDERS].send(row);

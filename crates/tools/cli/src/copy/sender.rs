@@ -14,6 +14,9 @@ use tokio::sync::mpsc;
 
 /// Maximum number of rows in flight on one connection.
 const WINDOW: usize = 2048;
+/// The same for increments. Each that is in flight when a node fails, or that times out in its queue, has an unknown
+/// outcome.
+pub const COUNTER_WINDOW: usize = 64;
 /// Maximum number of rows per batch. Batching helps because the node's cost for a small row is mostly
 /// per-statement overhead.
 const BATCH_ROWS: usize = 64;
@@ -32,6 +35,8 @@ pub struct RowSender<'t> {
     failover: FailoverConnection,
     rows: mpsc::UnboundedReceiver<PendingRow>,
     copy_progress: &'t CopyProgress,
+    /// Maximum number of rows in flight.
+    window: usize,
     /// Rows not yet sent; rows of the same key are in file order.
     waiting: VecDeque<PendingRow>,
     /// Key hashes of rows that were added to `waiting` and may still be there.
@@ -68,6 +73,7 @@ impl<'t> RowSender<'t> {
             failover,
             rows,
             copy_progress,
+            window: if copy_progress.tally.get().is_some() { COUNTER_WINDOW } else { WINDOW },
             waiting: VecDeque::new(),
             queued: BTreeSet::new(),
             sent: VecDeque::new(),
@@ -101,7 +107,7 @@ impl<'t> RowSender<'t> {
                 None => return false,
             }
         }
-        while self.waiting.len() + self.in_flight() < 2 * WINDOW {
+        while self.waiting.len() + self.in_flight() < 2 * self.window {
             let Ok(row) = self.rows.try_recv() else { break };
             self.queue(row);
         }
@@ -152,7 +158,9 @@ impl<'t> RowSender<'t> {
         // After a failure, drain all responses first so that retries cannot be reordered with statements in
         // flight.
         while !self.sent.is_empty()
-            && (failure_to_retry.is_some() || self.in_flight() > WINDOW / 2 || self.must_wait_for_response())
+            && (failure_to_retry.is_some()
+                || self.in_flight() > self.window / 2
+                || self.must_wait_for_response())
         {
             match self.receive().await {
                 Ok(outcome) => failure_to_retry = self.handle_response(outcome)?.or(failure_to_retry),
@@ -191,7 +199,7 @@ impl<'t> RowSender<'t> {
     /// were queued. Stops at a row with several concurrent values, which is sent only when nothing is in flight.
     /// An increment that could count twice is rejected instead.
     fn fill(&mut self) -> anyhow::Result<bool> {
-        let RowSender { waiting, sent, busy, failover, copy_progress, .. } = self;
+        let RowSender { waiting, sent, busy, failover, copy_progress, window, .. } = self;
         let connection = connection_of(failover);
         let mut later = VecDeque::new();
         // Once a row is deferred, later rows of the same key are deferred too.
@@ -199,7 +207,7 @@ impl<'t> RowSender<'t> {
         let mut batch = RowBatch::default();
         let before = sent.len();
 
-        while busy.len() < WINDOW
+        while busy.len() < *window
             && let Some(mut row) = waiting.pop_front()
         {
             match &row.write {
@@ -252,7 +260,7 @@ impl<'t> RowSender<'t> {
     fn must_wait_for_response(&self) -> bool {
         self.rows.is_empty()
             || self.should_wait_for_batch(self.rows.len())
-            || self.waiting.len() + self.in_flight() >= 2 * WINDOW
+            || self.waiting.len() + self.in_flight() >= 2 * self.window
             || self.waiting.front().is_some_and(|row| matches!(row.write, ImportedRow::Siblings(_)))
     }
 

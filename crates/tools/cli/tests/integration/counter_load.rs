@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use tempfile::TempDir;
 
 /// More rows than COPY reads ahead.
-const ROWS: usize = 16_000;
+const ROWS: usize = 3000;
 /// The rows of a partition, which repeat its static value.
 const PARTITION_ROWS: usize = 1000;
 const KINDS: [&str; 2] = ["siblings", "last_write_wins"];
@@ -175,7 +175,7 @@ fn a_load_outlasts_a_failed_node() {
             10 => Fate::CountsUnseen(Some("ERROR\tINTERNAL\toops\n")),
             50..60 => Fate::CountsUnseen(Some(TIMEOUT)),
             70..80 => Fate::Refused("ERROR\tUNAVAILABLE\tfew\tapplied=no\n"),
-            9000 => Fate::CountsUnseen(None),
+            2000 => Fate::CountsUnseen(None),
             _ => Fate::Counts,
         });
         let (status, out, err) = table.copy("'rows.csv'");
