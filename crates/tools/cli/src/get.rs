@@ -8,7 +8,7 @@ use crate::output;
 use crate::table_client::{TableClient, TargetArgs, print_warnings};
 use anyhow::bail;
 use clap::Args;
-use dunlin_client::{ClientError, Context, CqlKey, CqlRow, GetResult};
+use dunlin_client::{Context, CqlKey, CqlRow, GetResult};
 use dunlin_cql::system::{DEFAULT_KEYSPACE, DEFAULT_TABLE};
 use dunlin_terminal::{Format, errln, outln, printable, write_or_stop};
 use futures::stream::{self, StreamExt};
@@ -37,7 +37,7 @@ pub async fn run(args: GetArgs) -> anyhow::Result<ExitCode> {
     let keys = keys.collect::<anyhow::Result<Vec<_>>>()?;
 
     let reads = stream::iter(&keys)
-        .map(|key| read(&table, key, &args.member, table.remaining()))
+        .map(|key| table.read(key, &args.member, table.remaining()))
         .buffered(CONCURRENT_READS_MAX);
     let mut results = stream::iter(&keys).zip(reads);
     let mut status = ExitCode::SUCCESS;
@@ -53,26 +53,6 @@ pub async fn run(args: GetArgs) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(status)
-}
-
-/// Reads a key with its TTLs. A row can outlive its only value, and then counts as missing.
-pub(crate) async fn read(
-    table: &TableClient,
-    key: &CqlKey,
-    member: &MemberArgs,
-    timeout: Duration,
-) -> Result<GetResult<CqlRow>, ClientError> {
-    let get = table.client.get(&table.schema.name, key).timeout(timeout);
-    let get = if table.is_strict { get.strict() } else { get };
-    let get = match &member.pointer {
-        Some(pointer) => get.member(pointer),
-        None => get,
-    };
-    let [column] = table.schema.value_columns() else { return get.all_columns().await };
-
-    let GetResult { values, context, has_concurrent_deletion, ttls, fallbacks, warnings } = get.await?;
-    let values = values.into_iter().map(|value| CqlRow::new().set(&column.name, value)).collect();
-    Ok(GetResult { values, context, has_concurrent_deletion, ttls, fallbacks, warnings })
 }
 
 fn print_object(table: &TableClient, key: &CqlKey, found: &GetResult<CqlRow>) -> anyhow::Result<()> {

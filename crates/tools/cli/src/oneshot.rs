@@ -1,7 +1,6 @@
 //! `dunlin put|patch|delete|renew`: subcommands that write one key, and the formats that they share with `get` and `scan`.
 
 use crate::document::{DOCUMENTS_TABLE, MemberArgs, default_for_member};
-use crate::get;
 use crate::output::{self, members, object};
 use crate::table_client::{TableClient, TargetArgs, print_warnings};
 use anyhow::{Context as _, bail, ensure};
@@ -237,7 +236,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<ExitCode> {
     // The reply to a deletion does not tell whether the key existed. The deletion is sent whatever this read gives: the
     // role may not read, or the level may miss the value.
     let is_missing = args.format == Format::Text
-        && get::read(&table, &key, &args.member, table.remaining() / 4)
+        && table.read(&key, &args.member, table.remaining() / 4)
             .await
             .is_ok_and(|found| found.is_absent());
     let status = table.write(write, &key, args.format).await?;

@@ -1,9 +1,10 @@
 //! The options and the client of a subcommand that works on one table.
 
+use crate::document::MemberArgs;
 use crate::settings::{ConnectArgs, Settings};
 use anyhow::anyhow;
 use clap::Args;
-use dunlin_client::{Client, ClientError, CqlKey, CqlValue, TableName, TableSchema};
+use dunlin_client::{Client, ClientError, CqlKey, CqlRow, CqlValue, GetResult, TableName, TableSchema};
 use dunlin_cql::text::cell_text;
 use dunlin_query::fallback_warning;
 use dunlin_terminal::{errln, printable};
@@ -51,6 +52,26 @@ impl TableClient {
     pub(crate) fn explain_error(&self, error: ClientError, is_write: bool) -> anyhow::Error {
         explain_error(error, self.timeout, is_write)
     }
+
+/// Reads a key with its TTLs. A row can outlive its only value, and then counts as missing.
+pub(crate) async fn read(
+    &self,
+    key: &CqlKey,
+    member: &MemberArgs,
+    timeout: Duration,
+) -> Result<GetResult<CqlRow>, ClientError> {
+    let get = self.client.get(&self.schema.name, key).timeout(timeout);
+    let get = if self.is_strict { get.strict() } else { get };
+    let get = match &member.pointer {
+        Some(pointer) => get.member(pointer),
+        None => get,
+    };
+    let [column] = self.schema.value_columns() else { return get.all_columns().await };
+
+    let GetResult { values, context, has_concurrent_deletion, ttls, fallbacks, warnings } = get.await?;
+    let values = values.into_iter().map(|value| CqlRow::new().set(&column.name, value)).collect();
+    Ok(GetResult { values, context, has_concurrent_deletion, ttls, fallbacks, warnings })
+}
 
     /// Names a key with its table. Subcommands have different default tables, so a key may be sought in the wrong one.
     pub(crate) fn describe_key(&self, key: &CqlKey) -> String {
