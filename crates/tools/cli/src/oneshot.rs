@@ -236,9 +236,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<ExitCode> {
     // The reply to a deletion does not tell whether the key existed. The deletion is sent whatever this read gives: the
     // role may not read, or the level may miss the value.
     let is_missing = args.format == Format::Text
-        && table.read(&key, &args.member, table.remaining() / 4)
-            .await
-            .is_ok_and(|found| found.is_absent());
+        && table.read(&key, &args.member, table.remaining() / 4).await.is_ok_and(|found| found.is_absent());
     let status = table.write(write, &key, args.format).await?;
     if is_missing {
         errln!("note: {}", table.describe_missing(&key, args.member.pointer.as_deref()));

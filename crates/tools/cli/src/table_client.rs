@@ -53,25 +53,25 @@ impl TableClient {
         explain_error(error, self.timeout, is_write)
     }
 
-/// Reads a key with its TTLs. A row can outlive its only value, and then counts as missing.
-pub(crate) async fn read(
-    &self,
-    key: &CqlKey,
-    member: &MemberArgs,
-    timeout: Duration,
-) -> Result<GetResult<CqlRow>, ClientError> {
-    let get = self.client.get(&self.schema.name, key).timeout(timeout);
-    let get = if self.is_strict { get.strict() } else { get };
-    let get = match &member.pointer {
-        Some(pointer) => get.member(pointer),
-        None => get,
-    };
-    let [column] = self.schema.value_columns() else { return get.all_columns().await };
+    /// Reads a key with its TTLs. A row can outlive its only value, and then counts as missing.
+    pub(crate) async fn read(
+        &self,
+        key: &CqlKey,
+        member: &MemberArgs,
+        timeout: Duration,
+    ) -> Result<GetResult<CqlRow>, ClientError> {
+        let get = self.client.get(&self.schema.name, key).timeout(timeout);
+        let get = if self.is_strict { get.strict() } else { get };
+        let get = match &member.pointer {
+            Some(pointer) => get.member(pointer),
+            None => get,
+        };
+        let [column] = self.schema.value_columns() else { return get.all_columns().await };
 
-    let GetResult { values, context, has_concurrent_deletion, ttls, fallbacks, warnings } = get.await?;
-    let values = values.into_iter().map(|value| CqlRow::new().set(&column.name, value)).collect();
-    Ok(GetResult { values, context, has_concurrent_deletion, ttls, fallbacks, warnings })
-}
+        let GetResult { values, context, has_concurrent_deletion, ttls, fallbacks, warnings } = get.await?;
+        let values = values.into_iter().map(|value| CqlRow::new().set(&column.name, value)).collect();
+        Ok(GetResult { values, context, has_concurrent_deletion, ttls, fallbacks, warnings })
+    }
 
     /// Names a key with its table. Subcommands have different default tables, so a key may be sought in the wrong one.
     pub(crate) fn describe_key(&self, key: &CqlKey) -> String {

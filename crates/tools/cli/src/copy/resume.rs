@@ -42,7 +42,7 @@ pub struct InputPrefix {
 pub struct OpenAttempts {
     /// Their number.
     pub count: u32,
-    /// When the first was sent. `None` if there is none, or if the nodes may have forgotten it.
+    /// When the first was sent. `None` if there is none, or if a repetition might not be recognised.
     pub since: Option<SystemTime>,
 }
 

@@ -26,7 +26,7 @@ const BATCH_BYTES: usize = 64 << 10;
 const SMALL_BYTES: usize = 4 << 10;
 /// Backoff after consecutive transient failures.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_secs(1) };
-/// Why an increment whose outcome is unknown is rejected instead of repeated.
+/// The reason for rejecting an increment whose outcome is unknown.
 const NOT_REPEATED: &str = "it would count twice if it was, so it is not sent again; check its counter";
 
 /// Sends COPY rows from a queue over one connection, with batching, retries and failover.
@@ -47,8 +47,6 @@ pub struct RowSender<'t> {
     busy: BTreeSet<u64>,
     /// Number of consecutive transient failures, which determines the backoff.
     consecutive_failures: u32,
-    /// Number of connections that have failed since the last response of a serving node.
-    lost_connections: u32,
 }
 
 /// A transient failure after which the affected rows are retried.
@@ -79,7 +77,6 @@ impl<'t> RowSender<'t> {
             sent: VecDeque::new(),
             busy: BTreeSet::new(),
             consecutive_failures: 0,
-            lost_connections: 0,
         }
     }
 
@@ -272,12 +269,8 @@ impl<'t> RowSender<'t> {
         for row in &rows {
             self.busy.remove(&row.key_hash);
         }
-        let failure = outcome.as_ref().err();
-        if failure.is_none_or(|failure| failure.kind() != Some(ErrorCode::NotReady)) {
-            self.lost_connections = 0;
-        }
         let tally = self.copy_progress.tally.get();
-        if let Some((tally, failure)) = tally.zip(failure) {
+        if let Some((tally, failure)) = tally.zip(outcome.as_ref().err()) {
             rows.iter().for_each(|row| tally.fail(row.line, failure.maybe_applied()));
         }
 
@@ -391,12 +384,8 @@ impl<'t> RowSender<'t> {
     /// Requeues the rows in flight and fails over to the next node. Fails if the error is permanent, so that
     /// another connection would not help.
     fn handle_connection_error(&mut self, error: ClientError) -> anyhow::Result<TransientFailure> {
-        self.lost_connections += 1;
         if let Some(tally) = self.copy_progress.tally.get() {
             self.sent.iter().flatten().for_each(|row| tally.fail(row.line, true));
-            if self.lost_connections > 1 {
-                tally.lose_cached_ids();
-            }
         }
         for row in self.sent.drain(..).rev().flat_map(|rows| rows.into_iter().rev()) {
             self.waiting.push_front(row);

@@ -5,7 +5,7 @@
 //! its [`ResumePoint`].
 
 use super::records::FileRecord;
-use super::repeats::{IdMemory, RepeatPolicy};
+use super::repeats::RepeatPolicy;
 use super::resume::ResumePoint;
 use dunlin_client::RETRY_WINDOW;
 use dunlin_cql::Literal;
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The state of every row of one load of counters, shared by its reader and its senders.
 pub struct CounterTally {
-    /// Where and whether a row may be repeated.
+    /// The conditions for repeating a row.
     pub policy: RepeatPolicy,
     point: RefCell<ResumePoint>,
     /// The line after the records that were read; `None` at the end of the input.
@@ -83,7 +83,7 @@ impl CounterTally {
             // The wall clock also runs while the machine is suspended, and between two processes.
             let age = attempts.since.and_then(|since| since.elapsed().ok());
             let is_recent = age.is_some_and(|age| age + DELIVERY_MARGIN < RETRY_WINDOW);
-            if !is_recent || self.policy.memory == IdMemory::Unreliable {
+            if !is_recent || !self.policy.may_repeat {
                 return false;
             }
         }
@@ -95,18 +95,11 @@ impl CounterTally {
     pub fn fail(&self, line: u64, may_have_counted: bool) {
         if may_have_counted {
             self.doubted.borrow_mut().insert(line);
-            if self.policy.memory == IdMemory::Unreliable {
+            if !self.policy.may_repeat {
                 self.stop();
             }
         } else if let Some(attempts) = self.point.borrow_mut().unfinished.get_mut(&line) {
             attempts.count = attempts.count.saturating_sub(1);
-        }
-    }
-
-    /// Records that more than one node has failed, so that the replicas may have lost the ids in their memory.
-    pub fn lose_cached_ids(&self) {
-        if self.policy.memory == IdMemory::Cached {
-            self.point.borrow_mut().unfinished.values_mut().for_each(|attempts| attempts.since = None);
         }
     }
 
@@ -157,14 +150,14 @@ impl CounterTally {
 mod tests {
     use super::*;
 
-    fn tally(memory: IdMemory) -> CounterTally {
-        let policy = RepeatPolicy { memory, data_center: None };
+    fn tally(may_repeat: bool) -> CounterTally {
+        let policy = RepeatPolicy { may_repeat, data_center: None };
         CounterTally::new(ResumePoint::new(&"t".parse().unwrap(), policy), 1)
     }
 
     #[test]
     fn a_refused_repetition_leaves_the_first_attempt_unknown() {
-        let tally = tally(IdMemory::Stored);
+        let tally = tally(true);
         for (may_have_counted, is_unknown) in [(false, false), (true, true), (false, true)] {
             assert!(tally.try_send(1));
             tally.fail(1, may_have_counted);
@@ -174,19 +167,13 @@ mod tests {
 
     #[test]
     fn a_row_is_repeated_only_while_its_id_is_known() {
-        for (memory, expected) in [
-            (IdMemory::Stored, [true, true, false]),
-            (IdMemory::Cached, [true, false, false]),
-            (IdMemory::Unreliable, [false; 3]),
-        ] {
-            let tally = tally(memory);
+        for may_repeat in [true, false] {
+            let tally = tally(may_repeat);
             assert!(tally.try_send(1));
-            let at_once = tally.try_send(1);
-            tally.lose_cached_ids();
-            let after_crashes = tally.try_send(1);
+            assert_eq!(tally.try_send(1), may_repeat);
             tally.point.borrow_mut().unfinished.get_mut(&1).unwrap().since =
                 Some(SystemTime::now() - RETRY_WINDOW);
-            assert_eq!([at_once, after_crashes, tally.try_send(1)], expected, "{memory:?}");
+            assert!(!tally.try_send(1));
         }
     }
 }

@@ -222,7 +222,7 @@ fn report(
     let tally = copy_progress.tally.get();
     let end = end.map(|done| match tally {
         Some(tally) if !tally.is_complete() => done.and(Err(anyhow!(
-            "stopped, because the outcome of a row is unknown. Rows are repeated only at QUORUM with three replicas"
+            "stopped, because the outcome of a row is unknown. Such a row is repeated at QUORUM, but not at this level"
         ))),
         _ => done,
     });

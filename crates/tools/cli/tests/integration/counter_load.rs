@@ -17,7 +17,7 @@ const PARTITION_ROWS: usize = 1000;
 const KINDS: [&str; 2] = ["siblings", "last_write_wins"];
 const TIMEOUT: &str = "ERROR\tWRITE_TIMEOUT\tlate\tapplied=maybe\n";
 
-/// What a scripted node does with an increment.
+/// The treatment of an increment by a scripted node.
 enum Fate {
     Counts,
     /// It counts, but this is the reply; `None` closes the connection.
@@ -34,17 +34,17 @@ struct CounterTable {
 }
 
 impl CounterTable {
-    /// `fate` gets the number of the attempt among all. With one replica, the node recognises no repetition.
+    /// `fate` gets the number of the attempt among all. At ONE, the node recognises no repetition.
     fn new(
         kind: &'static str,
-        replicas: u32,
+        level: &'static str,
         fate: impl Fn(usize) -> Fate + Send + Sync + 'static,
     ) -> CounterTable {
         let counted = Arc::new(Mutex::new(BTreeMap::<_, BTreeSet<_>>::new()));
         let (state, attempts) = (Arc::clone(&counted), std::sync::atomic::AtomicUsize::new(0));
         let host = node(move |text| {
             let Some(update) = text.strip_prefix("UPDATE dunlin.t USING REQUEST '") else {
-                return Some(metadata(text, kind, replicas));
+                return Some(metadata(text, kind, level));
             };
             let attempt = attempts.fetch_add(1, Ordering::SeqCst);
             let reply = match fate(attempt) {
@@ -53,7 +53,7 @@ impl CounterTable {
                 Fate::Refused(reply) => return Some(reply.to_owned()),
             };
             let (id, change) = update.split_once("' SET ").unwrap();
-            let id = if replicas > 1 { id.to_owned() } else { attempt.to_string() };
+            let id = if level == "QUORUM" { id.to_owned() } else { attempt.to_string() };
             let row = change.split_once("WHERE ").unwrap().1.trim_end_matches(';');
             let partition = change.starts_with("s +=").then(|| row.split(" AND").next().unwrap());
             for counter in partition.into_iter().chain([row]) {
@@ -94,17 +94,14 @@ impl CounterTable {
     }
 }
 
-fn metadata(text: &str, kind: &str, replicas: u32) -> String {
+fn metadata(text: &str, kind: &str, level: &'static str) -> String {
     let cell = |text: &str| format!("COLUMNS\tcell\nROW\t{text}\nEND\trows=1\n");
     match text {
         _ if text.starts_with("DESCRIBE TABLE") => cell("CREATE TABLE dunlin.t (k int PRIMARY KEY);"),
         _ if text.contains("table_name = 't'") => table(&format!(
             "dunlin\tt\tk int partition_key, c int asc, s counter static, n counter regular\t{kind}"
         )),
-        _ if text.starts_with("SELECT replication") => {
-            cell(&format!("{{'replication_factor': '{replicas}'}}"))
-        }
-        _ => internal_query_response(text).unwrap_or("OK\tconsistency=QUORUM\n".to_owned()),
+        _ => internal_query_response(text).unwrap_or_else(|| format!("OK\tconsistency={level}\n")),
     }
 }
 
@@ -116,7 +113,7 @@ fn interrupt(
 ) -> (CounterTable, Child, Arc<AtomicBool>, impl Iterator<Item = String>) {
     let ((reached, held), is_released) = (mpsc::channel(), Arc::new(AtomicBool::new(false)));
     let flag = Arc::clone(&is_released);
-    let table = CounterTable::new(kind, 3, move |attempt| {
+    let table = CounterTable::new(kind, "QUORUM", move |attempt| {
         if attempt == 100 {
             reached.send(()).unwrap();
         }
@@ -171,7 +168,7 @@ fn rows_that_a_second_interrupt_abandons_are_repeated_with_their_ids() {
 #[test]
 fn a_load_outlasts_a_failed_node() {
     for kind in KINDS {
-        let table = CounterTable::new(kind, 3, |attempt| match attempt {
+        let table = CounterTable::new(kind, "QUORUM", |attempt| match attempt {
             10 => Fate::CountsUnseen(Some("ERROR\tINTERNAL\toops\n")),
             50..60 => Fate::CountsUnseen(Some(TIMEOUT)),
             70..80 => Fate::Refused("ERROR\tUNAVAILABLE\tfew\tapplied=no\n"),
@@ -186,7 +183,7 @@ fn a_load_outlasts_a_failed_node() {
 
 #[test]
 fn a_row_that_could_count_twice_is_named_and_not_repeated() {
-    let table = CounterTable::new(KINDS[0], 1, |attempt| match attempt {
+    let table = CounterTable::new(KINDS[0], "ONE", |attempt| match attempt {
         10 => Fate::CountsUnseen(Some(TIMEOUT)),
         20..30 => Fate::Refused("ERROR\tINVALID\toverflow\tapplied=no\n"),
         _ => Fate::Counts,
@@ -200,7 +197,7 @@ fn a_row_that_could_count_twice_is_named_and_not_repeated() {
 
 #[test]
 fn a_load_resumes_after_the_error_in_its_input_is_corrected() {
-    let table = CounterTable::new(KINDS[1], 3, |_| Fate::Counts);
+    let table = CounterTable::new(KINDS[1], "QUORUM", |_| Fate::Counts);
     let objects = Vec::from_iter((0..300).map(|row| format!(r#"{{"k":1,"c":{row},"s":5,"n":1}}"#))).join(",");
     let intact = format!("[{objects}]").replace(r#""c":7,"#, r#""c":"seven","#);
     let load = |rows: &str, more: &str| {
@@ -218,7 +215,7 @@ fn a_load_resumes_after_the_error_in_its_input_is_corrected() {
 
 #[test]
 fn sigterm_ends_the_shell_after_a_copy() {
-    let table = CounterTable::new(KINDS[0], 3, |_| Fate::Counts);
+    let table = CounterTable::new(KINDS[0], "QUORUM", |_| Fate::Counts);
     let mut shell =
         command(&["shell", &table.host]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut script = shell.stdin.take().unwrap();
