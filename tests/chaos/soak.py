@@ -242,7 +242,7 @@ class Soak:
                 return
             for node in nodes:
                 node.nodetool("wait", "synced")
-            nodes[0].nodetool("snapshot", "--cluster", "--name", backup)
+            nodes[0].nodetool("snapshot", "--cluster", "--tag", backup)
             models = [Model(workload.model.rows) for workload in self.workloads]
         self.check_backup(backup, models)
 

@@ -55,7 +55,7 @@ def operate(cluster, old, new, note):
         if "written" not in new.execute(f"CONSISTENCY ALL; SELECT max(a) FROM {name} WHERE a > 'w' ALLOW FILTERING"):
             raise Failed(f"{new} cannot filter the rows of other nodes")
         here.nodetool("repair")
-        here.nodetool("snapshot", "--cluster", "--name", name)
+        here.nodetool("snapshot", "--cluster", "--tag", name)
         run(here.bin / "nodetool", "--host", there.ip, "status")
 
 

@@ -190,9 +190,9 @@ fn node_restored_from_a_snapshot_catches_up() {
     for key in 0..KEYS {
         insert(&mut connection, key, "before");
     }
-    let taken = cluster.nodetool(3, &["snapshot", "--name", "s1"]);
+    let taken = cluster.nodetool(3, &["snapshot", "--tag", "s1"]);
     assert!(taken.status.success(), "{}", text(&taken));
-    let again = cluster.nodetool(3, &["snapshot", "--name", "s1"]);
+    let again = cluster.nodetool(3, &["snapshot", "--tag", "s1"]);
     assert!(!again.status.success() && text(&again).contains("s1"), "{}", text(&again));
     let verified = cluster.nodetool(3, &["verify"]);
     assert!(

@@ -148,7 +148,7 @@ fn all_flag_queries_every_node_and_names_those_that_are_down() {
     cluster.nodetool_json(1, &["--all", "config", "set", "repair.interval_s", "77"]);
     assert_eq!(cluster.nodetool_json(3, &["config", "get", "repair.interval_s"])["value"], 77);
     assert!(nodetool_err(&cluster, &["stopdaemon", "--all"]).contains("does not support --all"));
-    cluster.nodetool_json(1, &["snapshot", "--name", "a"]);
+    cluster.nodetool_json(1, &["snapshot", "--tag", "a"]);
     assert!(!cluster.nodetool(1, &["--all", "clearsnapshot", "a"]).status.success());
     assert_eq!(cluster.nodetool_json(1, &["clearsnapshot", "--all"])["snapshots_cleared"], 1);
     cluster.kill(3);

@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(query("repair"), "/api/v1/repair");
         assert_eq!(query("repair,a b,t,--pr"), "/api/v1/repair?keyspace=a%20b&primary=true&table=t");
         assert_eq!(
-            query("repair,--table,t,--peer,n2,--preview"),
+            query("repair,--table,t,--hosts,n2,--preview"),
             "/api/v1/repair?peer=n2&preview=true&table=t"
         );
     }

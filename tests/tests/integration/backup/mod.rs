@@ -165,9 +165,9 @@ fn lost_cluster_is_restored_onto_a_different_number_of_nodes() {
     let (orders, people) = (rows(&mut connection, "shop.orders"), rows(&mut connection, "shop.people"));
     assert_eq!((orders.lines().count(), people.lines().count()), (KEYS - KEYS / 10, KEYS));
 
-    let taken = lost.nodetool_json(1, &["snapshot", "--cluster", "--name", "monday"]);
+    let taken = lost.nodetool_json(1, &["snapshot", "--cluster", "--tag", "monday"]);
     assert_eq!(taken["nodes"].as_array().map(Vec::len), Some(3), "{taken}");
-    let again = lost.nodetool(2, &["snapshot", "--cluster", "--name", "monday"]);
+    let again = lost.nodetool(2, &["snapshot", "--cluster", "--tag", "monday"]);
     assert_eq!(again.status.code(), Some(1), "an existing snapshot must not be replaced");
     for node in 1..=3 {
         copy(&lost.dir.join(format!("n{node}/data/snapshots")), &copies.join(format!("n{node}")));
@@ -204,7 +204,7 @@ fn lost_cluster_is_restored_onto_a_different_number_of_nodes() {
     assert!(rows(&mut connection, "shop.\"Notes\"").contains("k1\tnote"));
 
     // An interrupted restore resumes from its checkpoint, here the middle of the old ring or of the new one.
-    fresh.nodetool_json(1, &["snapshot", "--name", "now"]);
+    fresh.nodetool_json(1, &["snapshot", "--tag", "now"]);
     let about = std::fs::read(fresh.dir.join("n1/data/snapshots/now/cluster.json")).expect("a file");
     let about: Value = serde_json::from_slice(&about).expect("JSON");
     let (cluster, id) = (about["cluster_id"].as_str().expect("an id"), &about["tables"]["shop.people"]["id"]);
@@ -327,7 +327,7 @@ fn stale_replica_in_a_backup_does_not_resurrect_deleted_rows() {
     let mut connection = RawTextConnection::open(cluster.client(1)).expect("node 1 accepts");
     run(&mut connection, "CONSISTENCY ALL");
     run(&mut connection, "INSERT INTO kv (key, value) VALUES ('gone', 'v')");
-    cluster.nodetool_json(2, &["snapshot", "--name", "old"]);
+    cluster.nodetool_json(2, &["snapshot", "--tag", "old"]);
     run(&mut connection, "DELETE FROM kv WHERE key = 'gone'");
     // Roll n2 back to before the delete, with no live peer to learn the tombstone from.
     for node in 1..=3 {

@@ -131,7 +131,7 @@ pub fn write() -> Vec<u8> {
     write_leases(&cluster);
     let context = write_flushed_rows(&cluster);
     assert!(cluster.nodetool(1, &["repair"]).status.success());
-    cluster.nodetool_json(1, &["snapshot", "--cluster", "--name", "saved"]);
+    cluster.nodetool_json(1, &["snapshot", "--cluster", "--tag", "saved"]);
     // Some files are written only by a clean shutdown.
     cluster.relaunch();
     back_up(&cluster);

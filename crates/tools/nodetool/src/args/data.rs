@@ -51,7 +51,7 @@ pub struct RepairArgs {
     #[arg(long = "table", value_name = "TABLE", conflicts_with = "tables")]
     pub only_table: Option<String>,
     /// Repair only against these nodes (names, addresses or host ids)
-    #[arg(long, visible_alias = "hosts", alias = "peer", value_name = "NODE,...")]
+    #[arg(long, visible_alias = "hosts", value_name = "NODE,...")]
     pub in_hosts: Vec<String>,
     /// Repair only in these data centres, which must include this node's
     #[arg(long, visible_alias = "dc", value_name = "NAME,...", conflicts_with = "in_hosts")]
@@ -61,7 +61,7 @@ pub struct RepairArgs {
     pub in_local_dc: bool,
     /// Repair only vnodes whose first replica, among the selected nodes, is this node, so that running it on
     /// each of them repairs each vnode once
-    #[arg(long, visible_alias = "pr", alias = "primary")]
+    #[arg(long, visible_alias = "pr")]
     pub partitioner_range: bool,
     /// Count the differences without transferring any data
     #[arg(long, visible_alias = "prv")]
@@ -81,7 +81,7 @@ pub struct SnapshotArgs {
     /// Limit to these keyspaces
     keyspaces: Vec<String>,
     /// Snapshot name: letters, digits, `-`, `_` and `.` [default: the current time in seconds]
-    #[arg(short = 't', long, alias = "name", value_name = "NAME")]
+    #[arg(short = 't', long, value_name = "NAME")]
     tag: Option<String>,
     /// Limit to this table of the keyspace
     #[arg(long, aliases = ["cf", "column-family"], requires = "keyspaces")]

@@ -45,6 +45,9 @@ fn options_are_read_as_in_cassandra() {
     assert!(try_parse("-h").is_err() && try_parse("getendpoints shop t -5").is_ok());
     assert!(try_parse("statsu").unwrap_err().contains("status"));
     assert!(try_parse("repair -xy").unwrap_err().starts_with("unknown option --xy"));
+    for line in ["repair --peer n2", "repair --primary", "snapshot --name a"] {
+        assert!(try_parse(line).unwrap_err().starts_with("unknown option"), "{line}");
+    }
 }
 
 #[test]
