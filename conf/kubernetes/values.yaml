@@ -43,7 +43,8 @@ config: {}
 clusterDomain: cluster.local
 
 tls:
-  # Enables TLS on the client ports and the admin port. Internode traffic always uses it.
+  # Enables TLS on the client ports and the admin port. Internode traffic always uses it. If false, passwords and the
+  # admin token cross the network in plain text.
   enabled: true
   # Further host names or IP addresses by which clients reach the nodes.
   extraNames: []

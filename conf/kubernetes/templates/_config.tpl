@@ -24,6 +24,7 @@
   "admin" (dict "address" "0.0.0.0:7199" "tls" $tls "token_file" "/etc/dunlin/logins/admin-token")
   "metrics" (dict "address" "0.0.0.0:9180")
   "storage" (dict "archive" .Values.backup.archive) -}}
+{{- if not $tls }}{{ $_ := set $fixed.admin "allow_plaintext" true }}{{ end -}}
 {{- /* The environment replaces this invalid rack. A pod that is not told its zone thus fails to start. */ -}}
 {{- if .Values.racksFromZones }}{{ $_ := set $fixed.node "rack" "" }}{{ end -}}
 

@@ -138,6 +138,8 @@ sections! {
         pub token_file: PathBuf = PathBuf::new(),
         /// Allows a wildcard address, and all requests of all callers, without a token.
         pub allow_open: bool = false,
+        /// Allows a token without TLS on a non-loopback address.
+        pub allow_plaintext: bool = false,
     }
 
     /// `[metrics]`: an HTTP port that serves only metrics and health probes.

@@ -301,7 +301,8 @@ fn check_client_exposure(client: &ClientSection, found: &mut InvalidValues) {
 
 /// Rejects an admin port on a wildcard address without a token or `allow_open`, because it is exposed to
 /// every network of the machine. A specific address is allowed: the admin API then accepts
-/// changes only from the local machine. With logins, any address needs one of the two settings.
+/// changes only from the local machine. With logins, any address needs one of the two settings. A token on a
+/// non-loopback address needs TLS or `allow_plaintext`.
 fn check_admin_exposure(admin: &AdminSection, client: &ClientSection, found: &mut InvalidValues) {
     let address = &admin.address;
     let has_token = !admin.token_file.as_os_str().is_empty();
@@ -311,6 +312,13 @@ fn check_admin_exposure(admin: &AdminSection, client: &ClientSection, found: &mu
          allow any client"
     );
     found.require("admin.address", admin.allow_open || has_token || !is_wildcard(address), message);
+
+    let message = format!(
+        "{address} is not a loopback address, so the admin token would cross the network in plain text: set \
+         admin.tls = true, or admin.allow_plaintext = true if the network between operators and this node is trusted"
+    );
+    let is_token_exposed = has_token && !admin.tls && !is_loopback(address);
+    found.require("admin.address", admin.allow_plaintext || !is_token_exposed, message);
 
     let message = "clients must log in, so the admin port needs a token: add admin.token_file = \"FILE\", with a \
                    secret from `openssl rand -hex 32`, and give nodetool and backups that file with --token-file";

@@ -178,8 +178,25 @@ fn open_admin_port_requires_opt_in() {
     check_error("[admin]\naddress = '[::]:7199'\n", "admin.address: [::]:7199 is open to every network");
     parse("[admin]\naddress = 'n1:7199'\n").unwrap();
     parse("[admin]\naddress = '0.0.0.0:7199'\nallow_open = true\n").unwrap();
-    parse("[admin]\naddress = '0.0.0.0:7199'\ntoken_file = 'token'\n").unwrap();
+    parse("[admin]\naddress = '0.0.0.0:7199'\ntoken_file = 'token'\ntls = true\n").unwrap();
     parse("[admin]\naddress = 'localhost:7199'\n").unwrap();
+}
+
+#[test]
+fn admin_token_in_plain_text_beyond_loopback_requires_opt_in() {
+    let with =
+        |host: &str, line: &str| format!("{line}\n[admin]\naddress = '{host}:7199'\ntoken_file = 't'\n");
+    for host in ["10.0.0.1", "0.0.0.0", "[::]", "n1"] {
+        for line in ["", "client.tls = true", "client.allow_plaintext = true"] {
+            check_error(&with(host, line), "admin.tls = true, or admin.allow_plaintext = true");
+        }
+        check_error(&(with(host, "") + "allow_open = true\n"), "admin.allow_plaintext");
+        parse(&(with(host, "") + "tls = true\n")).unwrap();
+        parse(&(with(host, "") + "allow_plaintext = true\n")).unwrap();
+    }
+    for host in ["127.0.0.2", "[::1]", "localhost"] {
+        parse(&with(host, "")).unwrap();
+    }
 }
 
 #[test]

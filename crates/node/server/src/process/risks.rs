@@ -116,7 +116,7 @@ mod tests {
             (vec![exposed, "client.allow_plaintext = true", logins, token], Some("client.tls is off")),
             (vec![logins, "admin.allow_open = true"], Some("admin.allow_open")),
             (vec![admin, "admin.allow_open = true"], Some("admin.allow_open")),
-            (vec![admin, token], Some("admin.tls is off")),
+            (vec![admin, token, "admin.allow_plaintext = true"], Some("admin.tls is off")),
             (vec!["repair.purge_margin_s = 2"], Some("repair.purge_margin_s is only 2")),
             (vec!["repair.purge_margin_s = 240"], None),
         ] {

@@ -40,6 +40,8 @@ const OPEN_CLIENT: KeyEffect =
     Start(&[("client.address", "'0.0.0.0:0'"), ("client.allow_anonymous", "true")]);
 const ANONYMOUS: KeyEffect = Start(&[("client.address", "'0.0.0.0:0'"), ("client.allow_plaintext", "true")]);
 const OPEN_ADMIN: KeyEffect = Start(&[("admin.address", "'0.0.0.0:0'")]);
+const EXPOSED_TOKEN: KeyEffect =
+    Start(&[("admin.address", "'0.0.0.0:0'"), ("admin.token_file", "'nowhere'")]);
 
 /// Keys that affect the whole process or its files, so that `tests/tests/integration/` checks them on a real one.
 const PROCESS_KEYS: &[&str] = &["node.huge_pages", "audit.dir", "audit.file_size", "audit.files"];
@@ -87,6 +89,7 @@ const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("admin.names", "['metrics.example']", Start(&[])),
     ("admin.token_file", "'nowhere'", Start(&[])),
     ("admin.allow_open", "true", OPEN_ADMIN),
+    ("admin.allow_plaintext", "true", EXPOSED_TOKEN),
     ("metrics.address", "'127.0.0.1:0'", Start(&[])),
     ("storage.memtable_size", "'32 MiB'", Settings),
     ("storage.memtables_size_max", "'1 GiB'", Settings),
