@@ -5,6 +5,7 @@ use clap::Args;
 use dunlin_cluster::JoinMode;
 use dunlin_server::process::{ConfigReport, InputMode};
 use dunlin_terminal::{errln, explain, outln, printable};
+use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -17,9 +18,9 @@ pub fn run(args: &ConfigArgs) -> ExitCode {
         None => JoinMode::Discover,
     };
     let input = match (args.local_node, args.until_stdin_closes) {
-        (true, _) => InputMode::Launcher,
-        (false, true) => InputMode::UntilClosed,
-        (false, false) => InputMode::Ignored,
+        (Some(nodes), _) => InputMode::Launcher { nodes },
+        (None, true) => InputMode::UntilClosed,
+        (None, false) => InputMode::Ignored,
     };
 
     match dunlin_server::process::serve(&args.config, input, entry, Arc::new(crate::backup::open_on_node)) {
@@ -82,9 +83,9 @@ pub struct ConfigArgs {
     /// parent process
     #[arg(long)]
     pub until_stdin_closes: bool,
-    /// Run as a node of `dunlin local`, which controls it through standard input
-    #[arg(long, hide = true)]
-    pub local_node: bool,
+    /// Run as one of this many nodes of `dunlin local`, which controls it through standard input
+    #[arg(long, hide = true, value_name = "NODES")]
+    pub local_node: Option<NonZeroU16>,
     /// Bootstrap a new cluster on this node even if some seeds are unreachable. Use once, when the cluster
     /// does not exist yet; ignored if an existing cluster is known
     #[arg(long)]

@@ -2,24 +2,28 @@
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: read before the node and its I/O traits exist")]
 
 use dunlin_node::config::{Config, MEMORY_MIN, Size};
+use std::num::NonZeroU16;
 use std::path::Path;
 
 /// Sets `node.memory` if it is 0, and logs how it is divided. It stays 0 if the system does not tell its memory.
-pub(super) fn resolve(config: &mut Config) {
+/// `nodes` is the number of nodes that share this machine and control group, including this one.
+pub(super) fn resolve(config: &mut Config, nodes: NonZeroU16) {
+    let nodes = u64::from(nodes.get());
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let group = group_limit(&read);
     if config.node.memory.0 == 0
         && let Some(bytes) = group.into_iter().chain(machine_memory(&read).map(|bytes| bytes / 2)).min()
     {
-        config.node.memory = Size::mib(bytes >> 20).max(MEMORY_MIN);
+        config.node.memory = Size::mib((bytes / nodes) >> 20).max(MEMORY_MIN);
     }
 
     let (memory, shares) = (config.node.memory, config.memory_shares());
     tracing::info!(%memory, block_cache = %shares.block_cache, memtables = %shares.memtables, "memory limits");
-    if let Some(limit) = group.map(Size).filter(|limit| *limit < memory) {
+    if let Some(limit) = group.map(|bytes| Size(bytes / nodes)).filter(|limit| *limit < memory) {
         tracing::warn!(
-            "node.memory is {memory}, but the control group allows only {limit}, so the node may be killed under \
-             load; raise that limit, or lower node.memory"
+            "node.memory is {memory}, but the control group allows only {} MiB for each node, so the node may be \
+             killed under load; raise that limit, or lower node.memory",
+            limit.0 >> 20
         );
     }
     if memory.0 > 0 && shares.total() > memory {

@@ -44,6 +44,7 @@ use isolation::BlockedPeers;
 use signals::{ShutdownSignal, SighupHandler};
 use std::io;
 use std::net::SocketAddr;
+use std::num::NonZeroU16;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::pin::pin;
@@ -114,7 +115,10 @@ async fn run(
     for note in config.warnings() {
         tracing::info!("{}: {note}", file.display());
     }
-    let blocked = (input == InputMode::Launcher).then(BlockedPeers::default);
+    let (blocked, nodes) = match input {
+        InputMode::Launcher { nodes } => (Some(BlockedPeers::default()), nodes),
+        InputMode::Ignored | InputMode::UntilClosed => (None, NonZeroU16::MIN),
+    };
     // Installed before the slow steps of startup: without a handler, these signals kill the process.
     let mut stop = ShutdownSignal::new(input, blocked.clone())?;
     let hangup = SighupHandler::new(file, &config)?;
@@ -124,7 +128,7 @@ async fn run(
         config.storage.open_files_max =
             descriptors::sstable_descriptors_max().clamp(16, settings::OPEN_FILES_MAX);
     }
-    memory::resolve(&mut config);
+    memory::resolve(&mut config, nodes);
     // Collect the host names now, before the addresses are resolved to IP literals.
     config.admin.names = admin::host_names(&config);
     let Some(config) = stop.unless_stopped(resolve::addresses(config)).await else { return Ok(()) };

@@ -10,6 +10,7 @@ use dunlin_node::Node;
 use dunlin_node::config::{Config, ConfigError};
 use dunlin_query::FileSecret;
 use dunlin_types::runtime::blocking;
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -23,7 +24,10 @@ pub enum InputMode {
     /// The node stops when it is closed, as a pipe is whenever the process at the other end exits.
     UntilClosed,
     /// Like `UntilClosed`, and `dunlin local` sends the peers from which the node is isolated.
-    Launcher,
+    Launcher {
+        /// Number of nodes of the local cluster, which share the default of `node.memory`.
+        nodes: NonZeroU16,
+    },
 }
 
 /// Listener for the events that shut the node down.

@@ -24,12 +24,12 @@ pub struct NodeProcess {
 
 impl NodeProcess {
     /// Starts `dunlin server`, appending its output to the node's log file. The node waits for
-    /// [`NodeProcess::block_peers`] before it opens its ports.
+    /// [`NodeProcess::block_peers`] before it opens its ports. It takes its share of the memory as one of `members`.
     ///
     /// # Errors
     ///
     /// Fails if the log file cannot be opened or the process cannot be started.
-    pub fn start(node: &NodePlan, entry: &JoinMode) -> anyhow::Result<NodeProcess> {
+    pub fn start(node: &NodePlan, entry: &JoinMode, members: usize) -> anyhow::Result<NodeProcess> {
         let log_file = node.log_file();
         let log = std::fs::File::options()
             .create(true)
@@ -45,7 +45,7 @@ impl NodeProcess {
         let child = dunlin_command()?
             .args(["server", "--config"])
             .arg(node.config_file())
-            .arg("--local-node")
+            .arg(format!("--local-node={members}"))
             .args(entry)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())

@@ -56,9 +56,9 @@ impl SupervisedNode {
         }
     }
 
-    fn start(&mut self, entry: &JoinMode) -> anyhow::Result<()> {
+    fn start(&mut self, entry: &JoinMode, members: usize) -> anyhow::Result<()> {
         if self.process.is_none() {
-            self.process = Some(NodeProcess::start(&self.plan, entry)?);
+            self.process = Some(NodeProcess::start(&self.plan, entry, members)?);
             self.is_stop_requested = false;
         }
         Ok(())
@@ -125,9 +125,10 @@ impl NodeSupervisor {
         members.iter().try_for_each(|node| node.check_ports())?;
         members.iter().try_for_each(|node| self.plan.write_files(node, &members))?;
 
+        let count = members.len();
         for (index, node) in self.nodes.iter_mut().enumerate() {
             let is_founder = self.plan.is_new && index == 0;
-            node.start(&if is_founder { JoinMode::Bootstrap } else { JoinMode::Discover })?;
+            node.start(&if is_founder { JoinMode::Bootstrap } else { JoinMode::Discover }, count)?;
         }
         self.send_partition().await;
         Ok(self.names())
@@ -168,6 +169,7 @@ impl NodeSupervisor {
     }
 
     fn start(&mut self, names: &[String]) -> anyhow::Result<()> {
+        let count = self.members().len();
         let nodes = self.named(names)?;
         for node in &nodes {
             let name = &node.plan.name;
@@ -179,7 +181,7 @@ impl NodeSupervisor {
                 _ => node.ensure_managed()?,
             }
         }
-        nodes.into_iter().try_for_each(|node| node.start(&JoinMode::Discover))
+        nodes.into_iter().try_for_each(|node| node.start(&JoinMode::Discover, count))
     }
 
     fn add(&mut self, names: &[String], replaced: Option<&String>) -> anyhow::Result<Vec<String>> {
@@ -204,14 +206,16 @@ impl NodeSupervisor {
         }
 
         let entry = replaced.cloned().map_or(JoinMode::Discover, JoinMode::Replace);
-        let names = added.iter().map(|node| node.name.clone()).collect();
+        let names: Vec<String> = added.iter().map(|node| node.name.clone()).collect();
+        let stays = |node: &&NodePlan| Some(&node.name) != replaced && !names.contains(&node.name);
+        let count = self.members().into_iter().filter(stays).count() + names.len();
         for plan in added {
             // A node whose data was deleted gives up its name.
             self.nodes.retain(|node| node.plan.name != plan.name);
             self.plan.write_files(&plan, &self.members())?;
 
             let mut node = SupervisedNode::new(plan);
-            node.start(&entry)?;
+            node.start(&entry, count)?;
             self.nodes.push(node);
         }
         Ok(names)

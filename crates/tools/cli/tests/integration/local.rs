@@ -110,6 +110,32 @@ fn temporary_clusters_get_their_own_ports_and_end_with_their_input() {
 }
 
 #[test]
+fn nodes_share_the_memory_that_one_node_would_take() {
+    let memory_mib = |nodes: &str| -> Vec<u64> {
+        let mut launcher = command(&["local", "--temporary", "--until-stdin-closes", "--format", "json"]);
+        launcher.args(["--nodes", nodes]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut launcher = launcher.spawn().unwrap();
+        let line = BufReader::new(launcher.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        let cluster: serde_json::Value = serde_json::from_str(&line).unwrap();
+
+        let of_node = |node: &serde_json::Value| {
+            let admin = node["admin"].as_str().unwrap();
+            let shown =
+                dunlin(&["nodetool", "--host", admin, "--format", "json", "config", "get", "node.memory"]);
+            let setting: serde_json::Value = serde_json::from_slice(&shown.stdout).unwrap();
+            let (number, unit) = setting["value"].as_str().unwrap().split_once(' ').unwrap();
+            number.parse::<u64>().unwrap() * if unit == "GiB" { 1024 } else { 1 }
+        };
+        let found = cluster["nodes"].as_array().unwrap().iter().map(of_node).collect();
+        drop(launcher.stdin.take());
+        assert!(launcher.wait().unwrap().success());
+        found
+    };
+    let alone = memory_mib("1")[0];
+    assert_eq!(memory_mib("3"), [alone / 3; 3]);
+}
+
+#[test]
 fn temporary_cluster_ends_when_its_parent_is_killed() {
     let mut parent = Command::new("sh");
     without_environment(&mut parent);
