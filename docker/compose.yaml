@@ -9,6 +9,8 @@ x-node: &node
   user: "${DUNLIN_USER:-65532}:65532"
   # node.memory follows this limit. With less, the largest values do not fit in a request.
   mem_limit: ${DUNLIN_MEMORY:-2g}
+  # On SIGTERM, a node completes pending client requests and flushes its memtables to disk.
+  stop_grace_period: 5m
   networks: [ring]
   healthcheck:
     test: ["CMD", "/usr/bin/nodetool", "ready"]

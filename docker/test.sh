@@ -122,6 +122,7 @@ test_compose() {
     await "the health check of $n passes" is_healthy "${container[$n]}"
     mounts=$(docker inspect --format '{{range .Mounts}}{{println .Source}}{{end}}' "${container[$n]}")
     prints "$(printf '%s\n' ca.crt $n.crt $n.key)" sort < <(sed -n 's|.*/docker/certs/\?||p' <<< "$mounts")
+    prints 300 docker inspect --format '{{.Config.StopTimeout}}' "${container[$n]}"
     prints $((2 << 30)) docker inspect --format '{{.HostConfig.Memory}}' "${container[$n]}"
     docker logs "${container[$n]}" 2>&1 | grep 'memory limits memory=2 GiB' > /dev/null || fail "$n ignores its memory limit"
   done
