@@ -48,7 +48,15 @@ fn debian_package_has_a_valid_configuration_and_service() {
     run(Command::new(unpacked.join("usr/bin/dunlin")).args(["check-config", "--text-only"]).arg(&config));
     let conffiles =
         std::fs::read_to_string(unpacked.join("DEBIAN/conffiles")).expect("the package lists its conffiles");
-    assert_eq!(conffiles, "/etc/dunlin/dunlin.toml\n");
+    assert_eq!(conffiles, "/etc/dunlin/dunlin.toml\n/etc/needrestart/conf.d/dunlin.conf\n");
+    // needrestart evaluates the file, and leaves alone the services whose pattern has the value 0.
+    let spared = "do $ARGV[0]; my $rules = $nrconf{override_rc}; \
+                  for my $unit ('dunlin.service', 'dunlin2.service') { print $unit for grep { $unit =~ $_ && !$rules->{$_} } keys %$rules }";
+    let rules = unpacked.join("etc/needrestart/conf.d/dunlin.conf");
+    assert!(
+        run(Command::new("perl").args(["-e", spared]).arg(rules))
+            .is_none_or(|units| units == "dunlin.service")
+    );
     let licences = std::fs::read_to_string(unpacked.join("usr/share/doc/dunlin/THIRD-PARTY-LICENSES.txt"))
         .expect("the package lists its dependencies");
     // A crate, the notice of a C library inside a crate, and neither a crate of the tests nor one of the workspace.
@@ -62,6 +70,25 @@ fn debian_package_has_a_valid_configuration_and_service() {
     let checked = dir.path().join("dunlin.service");
     std::fs::write(&checked, unit.replace("ExecStart=/usr/bin/dunlin", &here)).expect("a file is written");
     run(Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&checked));
+}
+
+/// The group's bits of a mode are also the mask of an ACL.
+#[test]
+fn upgrades_and_restarts_keep_an_acl() {
+    let unit = std::fs::read_to_string(root().join("conf/dunlin.service")).expect("a service");
+    assert!(unit.contains("\nStateDirectoryMode=0750\n"));
+
+    // Functions take the place of the commands, and print what the script would change.
+    let stand_ins = "getent() { :; }; systemctl() { :; }; install() { echo \"$@\"; }; chmod() { echo \"$@\"; }; \
+                     chown() { echo \"$@\"; }; . xtask/debian/postinst";
+    let changed = |earlier_version: &str| {
+        let output =
+            run(Command::new("sh").args(["-c", stand_ins, "postinst", "configure", earlier_version]));
+        let output = output.expect("a shell");
+        output.lines().filter(|line| !line.starts_with("dunlin:")).map(str::to_owned).collect::<Vec<_>>()
+    };
+    assert!(changed("").iter().any(|line| line.contains("-m 750") && line.ends_with("/var/lib/dunlin")));
+    assert_eq!(changed("0.2.0"), [""; 0]);
 }
 
 #[test]

@@ -18,6 +18,7 @@ const FILES: &[(&str, &str)] = &[
     ("SECURITY.md", "usr/share/doc/dunlin/SECURITY.md"),
     ("LICENSE", "usr/share/doc/dunlin/copyright"),
     ("docs/.", "usr/share/doc/dunlin"),
+    ("xtask/debian/needrestart.conf", "etc/needrestart/conf.d/dunlin.conf"),
     ("xtask/debian/postinst", "DEBIAN/postinst"),
     ("xtask/debian/prerm", "DEBIAN/prerm"),
     ("xtask/debian/postrm", "DEBIAN/postrm"),
@@ -108,7 +109,10 @@ fn install_config(tree: &Path) -> Result<()> {
     });
     fs::create_dir_all(tree.join("etc/dunlin/certs"))?;
     fs::write(tree.join("etc/dunlin/dunlin.toml"), lines.collect::<String>())?;
-    Ok(fs::write(tree.join("DEBIAN/conffiles"), "/etc/dunlin/dunlin.toml\n")?)
+    Ok(fs::write(
+        tree.join("DEBIAN/conffiles"),
+        "/etc/dunlin/dunlin.toml\n/etc/needrestart/conf.d/dunlin.conf\n",
+    )?)
 }
 
 /// Returns the `Depends` field. A dynamically linked binary needs at least the C library that it was linked with.
