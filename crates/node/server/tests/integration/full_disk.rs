@@ -94,6 +94,8 @@ fn disk_that_clients_have_filled_recovers_once_they_delete_rows() {
             }
         };
         assert_eq!(refusal.name(), "DISK_FULL");
+        let api = AdminApi::new(node.clone(), None, None);
+        assert_eq!(api.ready_or_full(), Ok(()), "clients must find the node to delete rows");
         for row in (0..rows).filter(|row| row % 11 > 0) {
             ok(&node, &format!("DELETE FROM dunlin.blobs WHERE key = 'k{row}'")).await;
         }

@@ -470,6 +470,27 @@ fn native_port_is_closed_with_its_connections_and_reopened() {
 }
 
 #[test]
+fn readiness_probe_can_exclude_only_a_full_disk() {
+    run_in_real_time(async {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut config = config(dir.path(), 1, &free_addresses(1));
+        config.metrics.address = "127.0.0.1:0".into();
+        let server = Server::start(config, JoinMode::Bootstrap).expect("the node starts");
+        let (port, node) = (server.metrics_addr.expect("the port is open"), server.node.clone());
+        while_serving(server, async {
+            let probe = async |query: &str| http(port, "GET", &format!("/health/ready?{query}")).await;
+            assert!(probe("exclude=disk_full").await.0.contains("200 OK"));
+            assert!(probe("exclude=draining").await.0.contains("400 Bad"));
+
+            node.readiness.set_not_ready(dunlin_types::NotReadyReason::Draining, "it stops");
+            let (head, body) = probe("exclude=disk_full").await;
+            assert!(head.contains("503 Service") && body.contains("draining"), "{head} {body}");
+        })
+        .await;
+    });
+}
+
+#[test]
 fn metrics_port_serves_only_metrics_and_health() {
     run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");

@@ -44,6 +44,7 @@ use dunlin_node::Node;
 use dunlin_node::maintenance::restore::BackupAccess;
 use dunlin_node::runtime::TokioRuntime;
 use dunlin_transport::quic::QuicTransport;
+use dunlin_types::NotReadyReason;
 use dunlin_types::runtime::BoxFuture;
 use repairs::Repairs;
 use serde_json::{Value, json};
@@ -107,6 +108,16 @@ impl AdminApi {
         // A node whose certificate is rejected searches for its peers forever, so report that cause too.
         let rejected = self.node.certificates.rejection_reason(self.node.runtime.wall());
         Err([Some(why), rejected].into_iter().flatten().collect::<Vec<_>>().join("; "))
+    }
+
+    /// Like [`Self::ready`], but also accepts a node whose only fault is a full disk. It serves reads and deletions.
+    ///
+    /// # Errors
+    ///
+    /// Returns all reasons if there is another one.
+    pub fn ready_or_full(&self) -> Result<(), String> {
+        let is_full = |reason: &NotReadyReason| *reason == NotReadyReason::DiskFull;
+        if self.node.readiness.reasons().keys().all(is_full) { Ok(()) } else { self.ready() }
     }
 
     /// Returns the node's metrics as OpenMetrics text. May wait for the disk.

@@ -3,7 +3,7 @@
 //! | path | purpose |
 //! |---|---|
 //! | `GET /health/live` | 200 while the process responds |
-//! | `GET /health/ready` | 200 if the node serves clients and accepts writes; otherwise 503 with the reason |
+//! | `GET /health/ready` | 200 if the node serves clients and accepts writes; otherwise 503 with the reason. With `?exclude=disk_full`, a full disk is no reason |
 //! | `GET /metrics` | Prometheus text, or OpenMetrics if `Accept` requests it |
 //! | `GET /api/v1/ENDPOINT?name=value` | read-only query; returns JSON |
 //! | `POST /api/v1/ENDPOINT?name=value` | runs an operation; responds when it has finished or (repair) started |
@@ -195,8 +195,15 @@ async fn metrics(State(admin): State<Arc<AdminServer>>, headers: HeaderMap) -> R
     Ok(([(header::CONTENT_TYPE, content_type)], text).into_response())
 }
 
-async fn ready(State(admin): State<Arc<AdminServer>>) -> Response {
-    match admin.api.ready() {
+async fn ready(State(admin): State<Arc<AdminServer>>, Query(params): Query<Params>) -> Response {
+    let verdict = match params.get("exclude").map(String::as_str) {
+        None => admin.api.ready(),
+        Some("disk_full") => admin.api.ready_or_full(),
+        Some(_) => {
+            return (StatusCode::BAD_REQUEST, "exclude takes only the value disk_full\n").into_response();
+        }
+    };
+    match verdict {
         Ok(()) => "ready\n".into_response(),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why + "\n").into_response(),
     }
