@@ -56,6 +56,12 @@ pub fn parse_moment(format: &FileFormat, ty: &ColumnType, text: &str) -> Result<
     }
     parse_scalar(ty, text).or_else(|error| match ty {
         ColumnType::Time => parse_scalar(ty, &twelve_hour_time(text).ok_or(error)?.to_string()),
+        _ if format.timestamps.as_ref().is_some_and(|format| format.is_contradictory(text)) => {
+            Err(TypeError(format!(
+                "the hour of {:?} contradicts its AM or PM: correct one of them",
+                shorten(text)
+            )))
+        }
         _ => custom().or_else(|| parse_worded(ty, text)).ok_or_else(|| explain_order(text).unwrap_or(error)),
     })
 }

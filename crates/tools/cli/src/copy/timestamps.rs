@@ -63,6 +63,13 @@ impl TimestampFormat {
         since_epoch.as_nanos().div_euclid(1_000_000).try_into().ok()
     }
 
+    /// Returns whether a text has this format, but a time such as `13:30 AM`.
+    pub fn is_contradictory(&self, text: &str) -> bool {
+        self.accepted.iter().any(|format| {
+            BrokenDownTime::parse(format, text).is_ok_and(|time| contradicts_meridiem(&time, format, text))
+        })
+    }
+
     /// Formats milliseconds since 1970 in UTC; `None` outside the years 1 to 9999.
     pub fn format(&self, millis: i64) -> Option<String> {
         let civil =
@@ -93,6 +100,9 @@ fn contradicts_meridiem(time: &BrokenDownTime, format: &str, text: &str) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::copy::dates::parse_moment;
+    use crate::copy::format::FileFormat;
+    use dunlin_client::ColumnType;
 
     /// 2026-12-24 10:00:00.120 UTC.
     const TIME: i64 = 1_798_106_400_120;
@@ -125,7 +135,9 @@ mod tests {
             let times = ["13:30 PM", "01:30 PM", "12:30 AM", "00:30 am"];
             assert_eq!(times.map(minutes), [810, 810, 30, 30].map(Some), "{format}");
         }
-        assert_eq!(TimestampFormat::new("%F %p %H:%M").unwrap().parse("1970-01-01 AM 13:30"), None);
+        let format = FileFormat { timestamps: TimestampFormat::new("%F %p %H:%M"), ..FileFormat::default() };
+        let error = parse_moment(&format, &ColumnType::Timestamp, "1970-01-01 AM 13:30").unwrap_err();
+        assert!(error.0.contains("contradicts its AM or PM"), "{error}");
     }
 
     #[test]
