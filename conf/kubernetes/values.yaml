@@ -57,8 +57,8 @@ secrets:
   # Raise this to renew the nodes' certificates, or after you have changed a Secret. The pods restart one at a time.
   revision: 1
 
-# Rejects a change of the number of pods that bypasses Helm, such as `kubectl scale`. This is a
-# ValidatingAdmissionPolicy, which only an administrator of the Kubernetes cluster may install.
+# Rejects a change of the number of pods that bypasses Helm, such as `kubectl scale`, and holds a rolling update while
+# a pod is not ready. These are two ValidatingAdmissionPolicies, which only an administrator of the Kubernetes cluster may install.
 scalingPolicy: true
 
 networkPolicy:

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 import urllib.request
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from urllib.error import HTTPError
@@ -25,10 +26,12 @@ NAMESPACE = "/api/v1/namespaces/db"
 CONTROLLERS = "statefulset,job,serviceaccount,garbagecollector,persistentvolume-binder,pvc-protection"
 
 # A job's kubectl. The API server cannot reach the stand-in, so for `exec` it only checks the permission.
+# The first command that contains the text of the file `cut` loses its connection, for which kubectl exits with 0.
 KUBECTL = """#!/bin/sh
 [ "$1" = exec ] || exec {kubectl} "$@"
 pod=$2
 shift 2
+if [ -f {directory}/cut ] && echo "$pod $*" | grep -q -f {directory}/cut; then exec rm {directory}/cut; fi
 {kubectl} auth can-i --quiet create "pods/$pod" --subresource exec &&
   uid=$({kubectl} get pod "$pod" --output 'jsonpath={{.metadata.uid}}') &&
   exec {python} {pods} "{directory}/$pod.$uid" "$@"
@@ -82,6 +85,17 @@ class ControlPlane:
         """Returns the running pods of the StatefulSet, by name."""
         return {pod.name: pod for pod in list(self.running.values()) if pod.is_node}
 
+    def job_log(self, job: str) -> str:
+        """Returns the output of the latest pod of a job."""
+        return max(self.directory.glob(f"{job}-*/log"), key=lambda path: path.stat().st_mtime).read_text()
+
+    @contextmanager
+    def cutting(self, command: str) -> Iterator[None]:
+        """Cuts the connection of a job's next `kubectl exec` that matches, before the command has run."""
+        (self.directory / "cut").write_text(command)
+        yield
+        assert not (self.directory / "cut").exists(), f"no job ran {command}"
+
     def spawn(self, stack, *command):
         with (self.directory / f"{command[0]}.log").open("w") as log:
             process = subprocess.Popen(command, stdout=log, stderr=log)
@@ -97,7 +111,10 @@ class ControlPlane:
     def start(self, stack):
         here, etcd, peer = self.directory, f"http://{HOST}:2379", f"http://{HOST}:2380"
         run("dunlin", "certs", "init", "--dir", here)
-        (here / "tokens").write_text(f"{self.token},admin,admin,system:masters\n")
+        users = {"admin": self.token, "system:kube-controller-manager": secrets.token_hex()}
+        (here / "tokens").write_text(
+            "".join(f"{token},{user},{user},system:masters\n" for user, token in users.items())
+        )
         self.spawn(
             stack,
             "etcd",
@@ -123,7 +140,8 @@ class ControlPlane:
             "--feature-gates=PodTopologyLabelsAdmission=true",
         )
         wait_until("the API server is up", self.is_up)
-        client = [f"--kubeconfig={self.config}", "--leader-elect=false", "--secure-port=0"]
+        config = self.write_config("controllers", users["system:kube-controller-manager"])
+        client = [f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0"]
         self.spawn(stack, "kube-controller-manager", *client, f"--controllers={CONTROLLERS}")
         self.spawn(stack, "kube-scheduler", *client)
         restricted = {"pod-security.kubernetes.io/enforce": "restricted"}

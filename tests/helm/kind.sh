@@ -40,8 +40,9 @@ release() {
   helm upgrade --install "$1" conf/kubernetes --wait --timeout 10m --set onePodPerMachine=false \
     --set storage.size=1Gi,resources.requests.cpu=100m,resources.requests.memory=256Mi "${@:2}"
   kubectl rollout status "statefulset/$1" --timeout 10m
-  kubectl exec "$1-0" -- nodetool --timeout 300 wait
+  kubectl exec "$1-0" -- nodetool --timeout 300 wait | grep 'no topology change'
 }
+# `kubectl exec` also exits with 0 if its connection is cut, so each result is confirmed by some output.
 cql() { kubectl exec dunlin-0 -- dunlin shell "$1" --user admin --format tsv -e "$2"; }
 members() { kubectl exec dunlin-0 -- nodetool --format json status | jq -r "[.nodes[] | select(.state == \"normal\") | .$1] | sort | join(\" \")"; }
 secrets() { kubectl get secrets dunlin-ca dunlin-client-ca dunlin-logins --output 'jsonpath={.items[*].data}' | sha256sum; }
@@ -67,6 +68,7 @@ kubectl wait --for delete pod/dunlin-3 persistentvolumeclaim/data-dunlin-3 --tim
 test "$(members name)" = "dunlin-0 dunlin-1 dunlin-2"
 
 host_ids=$(members host_id)
+test -n "$host_ids"
 release dunlin --set secrets.revision=2
 test "$(members host_id)" = "$host_ids"
 test "$(secrets)" = "$before"

@@ -3,10 +3,13 @@
 import base64
 import json
 import os
+import shutil
 import socket
 import ssl
+import subprocess
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPException
+from pathlib import Path
 
 from tests.helm.chart import VARIANTS, render, run
 from tests.helm.pods import Pod, wait_until
@@ -116,6 +119,33 @@ def check_names(pod, objects):
     assert not verifies("dunlin-9.dunlin-nodes")
 
 
+def check_full_disks(directory: Path) -> None:
+    """Checks that pods with TLS and logins stay in the clients' Service when their disks are full, and return to it
+    after a restart. Clients can read and delete."""
+    directory.mkdir()
+    with ExitStack() as stack:
+        run("mount", "-t", "tmpfs", "-o", "size=400m", "dunlin-test", directory)
+        stack.callback(run, "umount", directory)
+        pods, _ = start({"config": {"storage": {"log_segment_size": "4 MiB"}}}, directory, stack)
+        cql(pods[0], "".join(f"INSERT INTO dunlin.kv (key, value) VALUES ('{key}', 'milk');" for key in "ab"))
+        with (directory / "filler").open("wb") as filler:
+            os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(directory).free - (12 << 20))
+
+        def is_full(pod: Pod) -> bool:
+            return (
+                "disk_full" in subprocess.run(pod.command("nodetool", "ready"), capture_output=True, text=True).stderr
+            )
+
+        wait_until("the disks are full", lambda: all(map(is_full, pods)))
+        assert all(pod.passes("readinessProbe") and pod.passes("livenessProbe") for pod in pods)
+
+        pods[2].stop()
+        pods[2].processes = [pods[2].start(pods[2].spec["containers"][0])[0]]
+        wait_until("the restarted pod is ready", lambda: pods[2].passes("readinessProbe"))
+        cql(pods[2], "CONSISTENCY ALL; DELETE FROM dunlin.kv WHERE key = 'a'")
+        assert {"a", "b"} & set(cql(pods[1], "SELECT key FROM dunlin.kv").split()) == {"b"}
+
+
 def check(directory):
     for values in VARIANTS:
         config = directory / "dunlin.toml"
@@ -141,3 +171,8 @@ def check(directory):
             {"replicas": 1, "racksFromZones": False, "tls": {"enabled": False}}, directory / "plain", stack
         )
         cql(pod, "SELECT key FROM dunlin.kv")
+
+    if os.geteuid() == 0:
+        check_full_disks(directory / "full")
+    else:
+        print("  full disks: skipped, because only root may mount a tmpfs")

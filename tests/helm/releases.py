@@ -1,6 +1,9 @@
 """Installs, upgrades, scales, rolls back and backs up a release, with real nodes under Kubernetes' control plane."""
 
 import json
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from tests.helm.chart import CHART, run
 from tests.helm.control_plane import NAMESPACE, control_plane
@@ -47,10 +50,31 @@ class Release:
         status = json.loads(run(*self.first().command("nodetool", "--format", "json", "status")))
         return sorted(node["host_id"] for node in status["nodes"] if node["state"] == "normal")
 
+    def is_ready(self, name: str) -> bool:
+        conditions = self.plane.get("Pod", name)["status"].get("conditions", [])
+        return any((condition["type"], condition["status"]) == ("Ready", "True") for condition in conditions)
+
+    @contextmanager
+    def hanging(self, name: str) -> Iterator[None]:
+        process = self.plane.nodes()[name].processes[0]
+        process.send_signal(signal.SIGSTOP)
+        try:
+            wait_until(f"{name} is not ready", lambda: not self.is_ready(name))
+            yield
+        finally:
+            process.send_signal(signal.SIGCONT)
+
     def check_rows(self, table="dunlin.t"):
         # At ONE, a node that is a replica of everything answers from its own copy.
         for pod in self.plane.nodes().values():
             assert str(ROWS) in cql(pod, f"CONSISTENCY ONE; SELECT count(*) FROM {table}").split(), pod.name
+
+
+def check_cut_decommission(release: Release, command: str) -> None:
+    with release.plane.cutting(command):
+        release.upgrade(replicas=4, fails=True)
+    assert "dunlin-4 did not confirm" in release.plane.job_log("dunlin-scale")
+    assert "deletionTimestamp" not in release.plane.get("PersistentVolumeClaim", "data-dunlin-4")["metadata"]
 
 
 def check_scaling(release):
@@ -63,8 +87,10 @@ def check_scaling(release):
         "kubectl", "patch", "statefulset/dunlin", "-p", '{"spec": {"replicas": 3}}', fails=True
     )
 
-    # The job accepts a node that has already left.
+    check_cut_decommission(release, "decommission")
+    # The job accepts a node that has already left, once that has confirmed that it holds no hints.
     run(*release.plane.nodes()["dunlin-4"].command("nodetool", "decommission", "--wait"))
+    check_cut_decommission(release, "hints wait")
     release.upgrade(replicas=4)
     release.settle(4)
     # Three nodes are the least for the replication factor, so this stops after one decommission.
@@ -84,10 +110,25 @@ def check_scaling(release):
     assert (release.secrets(), release.plane.nodes()) == (secrets, pods), "scaling changed a Secret or restarted a pod"
 
 
+def check_cut_backups(release: Release) -> None:
+    """Checks that a job fails unless each of its steps has finished, and leaves no snapshot behind."""
+    cronjob = json.loads(run("kubectl", "get", "cronjob/dunlin-backup", "--output=json"))
+    spec = cronjob["spec"]["jobTemplate"]["spec"] | {"backoffLimit": 0}
+    steps = ["snapshot --cluster", "dunlin-1 .* backup create", "backup prune", "clearsnapshot"]
+    for number, command in enumerate(steps):
+        job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": f"cut{number}"}, "spec": spec}
+        end = "complete" if command == "clearsnapshot" else "failed"
+        with release.plane.cutting(command):
+            run("kubectl", "create", "-f", "-", input=json.dumps(job))
+            run("kubectl", "wait", f"job/cut{number}", f"--for=condition={end}", "--timeout=300s")
+        for pod in release.plane.nodes().values():
+            assert "There are no snapshots" in run(*pod.command("nodetool", "listsnapshots")), (command, pod.name)
+
+
 def check_backup(release):
-    for job in ["first", "second"]:
-        run("kubectl", "create", "job", job, "--from=cronjob/dunlin-backup")
-        run("kubectl", "wait", f"job/{job}", "--for=condition=complete", "--timeout=300s")
+    check_cut_backups(release)
+    run("kubectl", "create", "job", "last", "--from=cronjob/dunlin-backup")
+    run("kubectl", "wait", "job/last", "--for=condition=complete", "--timeout=300s")
     [backup] = (path.name for path in (release.plane.claim("backups") / "backups").iterdir() if any(path.iterdir()))
     pod = release.first()
     assert backup not in run(*pod.command("nodetool", "listsnapshots"))
@@ -95,9 +136,30 @@ def check_backup(release):
     release.check_rows("dunlin.copy")
 
 
+def check_upgrade_with_a_pod_down(release: Release) -> None:
+    """Checks that the job refuses an upgrade, and that the admission policy holds one that has begun."""
+    pods = release.plane.nodes()
+    with release.hanging("dunlin-0"):
+        release.upgrade(secrets={"revision": 2}, fails=True)
+        assert "dunlin-0 is not ready" in release.plane.job_log("dunlin-scale")
+        run("helm", "rollback", "dunlin", "1", fails=True)
+
+        run("kubectl", "annotate", "pod", "dunlin-0", "dunlin/may-be-down=true")
+        release.upgrade(secrets={"revision": 2})
+        wait_until(
+            "the controller has tried to restart a pod",
+            lambda: "another node is not ready" in run("kubectl", "get", "events") or release.plane.nodes() != pods,
+        )
+        assert release.plane.nodes() == pods, "a second node was stopped"
+
+
 def check_restarts(release):
     secrets, pods, members = release.secrets(), release.plane.nodes(), release.host_ids()
-    release.upgrade(secrets={"revision": 2})
+    # Kubernetes begins with the last pod, and waits for it.
+    with release.hanging("dunlin-2"):
+        release.upgrade()
+    release.settle(3)
+    check_upgrade_with_a_pod_down(release)
     release.settle(3)
     assert not set(pods.values()) & set(release.plane.nodes().values())
     assert [name for name, data in release.secrets().items() if data != secrets[name]] == ["dunlin-nodes"]

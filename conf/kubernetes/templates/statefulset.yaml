@@ -11,7 +11,8 @@ metadata:
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ $name }}-nodes
-  # Start all pods together: the cluster bootstraps only once all seeds have responded. Updates still go one by one.
+  # Start all pods together: the cluster bootstraps only once all seeds have responded. An update then does not wait
+  # for a lower pod that is not ready, so scripts/scale.sh and restart-policy.yaml do.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
@@ -128,8 +129,10 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # The disks fill together, and clients must then still find the nodes, to read and to delete rows. The
+          # clients' own port could ask the kubelet for a certificate, or have no connection left for it.
           readinessProbe:
-            httpGet: { path: /health/ready, port: metrics }
+            httpGet: { path: "/health/ready?exclude=disk_full", port: metrics }
             periodSeconds: 2
             timeoutSeconds: 2
           resources: {{- toYaml .Values.resources | nindent 12 }}
