@@ -49,7 +49,7 @@ impl Engine {
             self.log.write_out_if_large()?;
             self.log.advance_marker();
             // A failure must not keep a flush from freeing space. Releasing the log tries again.
-            if self.notes.is_full() && self.save_notes().is_ok() {
+            if self.notes.is_full() && self.notes.save(&*self.fs).is_ok() {
                 return Ok(MaintenanceStep::WORKED);
             }
             let step = self.flush_step()?;
@@ -246,7 +246,7 @@ impl Engine {
         let end: LogPosition = self.log.end();
         let tables = self.tables.load_full();
         let low = tables.values().filter_map(|t| t.unflushed_exactly()).fold(end, LogPosition::min);
-        self.save_notes()?;
+        self.notes.save(&*self.fs)?;
         // Flushed segments must also stay until the archive has copied them.
         self.log.release(self.archive.as_ref().map_or(low, |archive| low.min(archive.retain_from())))
     }

@@ -3,9 +3,9 @@
 //! A note is a record of the commit log that belongs to no table, so it shares the fsync of the writes around it. Before
 //! a segment is released, its notes are copied to files beside it, of which the oldest are deleted.
 
-use super::Engine;
 use super::table::NO_TABLE;
 use crate::LogPosition;
+use crate::commit_log::CommitLog;
 use crate::commit_log::frame::LogRecordRef;
 use crate::commit_log::segment::DIR;
 use crate::document::{self, DocumentFormat};
@@ -21,6 +21,8 @@ const FILES: u64 = 64;
 
 /// The notes of an engine. They are numbered in the order of the log.
 pub(super) struct Notes {
+    /// Total size of the files from which older ones are deleted, in bytes.
+    bytes_max: u64,
     /// Size from which a file is full, in bytes.
     file_bytes: usize,
     /// Never held during disk I/O. Lock order: before the log's `appender`.
@@ -58,7 +60,7 @@ impl Notes {
                 recent.encoded.clear();
             }
         }
-        Ok(Notes { file_bytes, saved: Mutex::new(recent.next), recent: Mutex::new(recent) })
+        Ok(Notes { bytes_max, file_bytes, saved: Mutex::new(recent.next), recent: Mutex::new(recent) })
     }
 
     /// Keeps a record of no table, if it is a note that no file has. All notes have one token, so they come in order.
@@ -75,61 +77,49 @@ impl Notes {
     pub(super) fn is_full(&self) -> bool {
         self.recent.lock().encoded.len() >= self.file_bytes.max(1)
     }
-}
 
-impl Engine {
-    /// Appends a note to the commit log, and returns its position. It is durable once [`Engine::durable`] reaches that,
-    /// and a crash keeps a later write only together with the note. Never waits for the disk.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the commit log is closed or its buffer is full. The note is then not logged.
-    pub fn log_note(&self, note: &[u8]) -> Result<LogPosition, EngineError> {
-        let mut recent = self.notes.recent.lock();
+    /// Appends a note to `log`, and returns its position.
+    pub(super) fn log(&self, log: &CommitLog, note: &[u8]) -> Result<LogPosition, EngineError> {
+        let mut recent = self.recent.lock();
         let number = recent.next;
-        let position = self.log.append(NO_TABLE, Token(0), &number.to_be_bytes(), note)?;
+        let position = log.append(NO_TABLE, Token(0), &number.to_be_bytes(), note)?;
         recent.push(number, note);
         Ok(position)
     }
 
-    /// Calls `visit` with the latest notes, oldest first: about [`crate::EngineOptions::notes_bytes_max`] bytes of them.
-    /// A corrupt file is skipped with a warning. Blocks on disk I/O.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a file cannot be read.
-    pub fn read_notes(&self, visit: &mut dyn FnMut(&[u8])) -> Result<(), EngineError> {
-        let _saved = self.notes.saved.lock();
-        let recent = self.notes.recent.lock().encoded.clone();
+    /// Calls `visit` with the notes, oldest first. Blocks on disk I/O.
+    pub(super) fn read(&self, fs: &dyn Fs, visit: &mut dyn FnMut(&[u8])) -> Result<(), EngineError> {
+        let _saved = self.saved.lock();
+        let recent = self.recent.lock().encoded.clone();
         let end = decode(&recent).next().map_or(u64::MAX, |(first, _)| first);
-        for (first, _) in list(&*self.fs)?.into_iter().filter(|(first, _)| *first < end) {
-            decode(&read(&*self.fs, first)?).for_each(|(_, note)| visit(note));
+        for (first, _) in list(fs)?.into_iter().filter(|(first, _)| *first < end) {
+            decode(&read(fs, first)?).for_each(|(_, note)| visit(note));
         }
         decode(&recent).for_each(|(_, note)| visit(note));
         Ok(())
     }
 
     /// Makes sure that files have all notes that were logged before the call, and deletes the files beyond the limit.
-    pub(super) fn save_notes(&self) -> Result<(), EngineError> {
-        let mut saved = self.notes.saved.lock();
-        let recent = self.notes.recent.lock();
+    pub(super) fn save(&self, fs: &dyn Fs) -> Result<(), EngineError> {
+        let mut saved = self.saved.lock();
+        let recent = self.recent.lock();
         let Some((first, _)) = decode(&recent.encoded).next().filter(|_| recent.next > *saved) else {
             return Ok(());
         };
         let (encoded, next) = (recent.encoded.clone(), recent.next);
         drop(recent);
 
-        document::write(&*self.fs, &path(first), &FORMAT.with_header(&encoded))?;
+        document::write(fs, &path(first), &FORMAT.with_header(&encoded))?;
         *saved = next;
-        if encoded.len() < self.notes.file_bytes {
+        if encoded.len() < self.file_bytes {
             return Ok(());
         }
-        self.notes.recent.lock().encoded.drain(..encoded.len());
+        self.recent.lock().encoded.drain(..encoded.len());
 
         let mut newer_bytes = 0;
-        for (first, bytes) in list(&*self.fs)?.into_iter().rev() {
-            if newer_bytes > self.options.notes_bytes_max {
-                let removed = if_found(self.fs.remove(&path(first)));
+        for (first, bytes) in list(fs)?.into_iter().rev() {
+            if newer_bytes > self.bytes_max {
+                let removed = if_found(fs.remove(&path(first)));
                 removed.map_err(|error| EngineError::io(format!("remove {}", path(first)), &error))?;
             }
             newer_bytes += bytes;

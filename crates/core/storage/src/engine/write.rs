@@ -126,6 +126,26 @@ impl Engine {
         })
     }
 
+    /// Appends a note to the commit log, and returns its position. It is durable once [`Engine::durable`] reaches that,
+    /// and a crash keeps a later write only together with the note. Never waits for the disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the commit log is closed or its buffer is full. The note is then not logged.
+    pub fn log_note(&self, note: &[u8]) -> Result<LogPosition, EngineError> {
+        self.notes.log(&self.log, note)
+    }
+
+    /// Calls `visit` with the latest notes, oldest first: about [`crate::EngineOptions::notes_bytes_max`] bytes of them.
+    /// A corrupt file is skipped with a warning. Blocks on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be read.
+    pub fn read_notes(&self, visit: &mut dyn FnMut(&[u8])) -> Result<(), EngineError> {
+        self.notes.read(&*self.fs, visit)
+    }
+
     /// Locks a token for an atomic read-modify-write of its keys.
     pub fn lock(&self, token: Token) -> LockedToken<'_> {
         LockedToken { engine: self, token, pinned: self.token_locks.lock(token) }
