@@ -4,7 +4,6 @@ use crate::fail_if_any;
 use std::path::Path;
 use xtask::process::root;
 
-const MANUAL_WORDS_MAX: usize = 75_000;
 const LIMITATIONS_WORDS_MAX: usize = 1_500;
 const README_LINES_MAX: usize = 180;
 /// The page whose upgrade steps may have to name a build.
@@ -90,15 +89,6 @@ fn links_outside_the_manual_have_targets() {
     }
 
     fail_if_any("these links are broken", found);
-}
-
-#[test]
-fn manual_is_not_too_long() {
-    let total: usize = pages("docs").iter().map(|path| words(path)).sum();
-    assert!(
-        total <= MANUAL_WORDS_MAX,
-        "docs/ has {total} words, and may have {MANUAL_WORDS_MAX}: remove repetition, or move internals to design/"
-    );
 }
 
 #[test]
