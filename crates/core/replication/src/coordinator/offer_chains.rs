@@ -33,7 +33,7 @@ struct Stripe {
     chains: BTreeMap<u64, Arc<Chain>>,
 }
 
-/// What the writes of one chain have in common.
+/// The state that the writes of one chain share.
 #[derive(PartialEq)]
 pub(crate) struct ChainScope {
     pub at: KeyAddress,
@@ -79,7 +79,7 @@ struct ChainState {
     pending: VecDeque<(AttemptId, IdempotentWrite)>,
 }
 
-/// What has become of a write whose own offers were not accepted.
+/// The outcome of a write whose own offers were not accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fate {
     /// A replica has accepted it as part of a later write.

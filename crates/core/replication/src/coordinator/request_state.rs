@@ -1,4 +1,4 @@
-//! What one node knows about the write with one request id: its version, and which attempt may give it one. Free of I/O.
+//! The state of one request id on one node: the write's version, and which attempt may give it one. Free of I/O.
 //!
 //! The state changes by [`RequestEvent`]s, which are logged, so that a restart rebuilds it (invariant V21).
 
@@ -30,7 +30,7 @@ pub enum RequestEvent {
     Offered(Option<WriteMark>),
 }
 
-/// What a node knows about the version of a write.
+/// The version of a write, as far as one node knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CachedId {
     /// The write has this version, if the stored record covers it.

@@ -56,7 +56,7 @@ impl LoginAttempt {
     }
 }
 
-/// What the throttle knows an attempt by.
+/// The key under which the throttle counts an attempt.
 #[derive(Clone, Copy)]
 struct AttemptKeys {
     network: IpAddr,

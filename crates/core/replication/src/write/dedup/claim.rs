@@ -51,7 +51,7 @@ pub(crate) enum FirstCopy {
     Anywhere,
 }
 
-/// What an attempt of a write may do.
+/// The next step that an attempt of a write may take.
 pub(crate) enum Admission {
     /// It sends the version of an earlier attempt again.
     Duplicate(Box<KnownWrite>),
