@@ -10,6 +10,7 @@ pub mod expression;
 mod meter;
 pub mod operation;
 mod plan;
+mod protocol;
 mod result;
 pub mod schema;
 mod type_name;
@@ -18,7 +19,8 @@ pub mod value;
 pub use meter::{MemoryAccount, Meter};
 pub use operation::{InMemoryQuery, Operation};
 pub use plan::{
-    BatchBuilder, ClientProtocol, FunctionSources, InMemorySelect, PlanCache, PlanError, PreparedStatement,
-    SessionState, StatementShape, conflict_mode, plan, plan_metered, prefix_index_statement, user_table,
+    BatchBuilder, FunctionSources, InMemorySelect, PlanCache, PlanError, PreparedStatement, SessionState,
+    StatementShape, conflict_mode, plan, plan_metered, prefix_index_statement, user_table,
 };
+pub use protocol::ClientProtocol;
 pub use result::{CellFormat, ResultCells, ResultColumn};

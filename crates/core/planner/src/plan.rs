@@ -27,6 +27,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+use crate::ClientProtocol;
 use crate::error::{PlanResult, invalid};
 use crate::expression::Environment;
 use crate::meter::Meter;
@@ -47,7 +48,7 @@ pub use crate::expression::FunctionSources;
 pub use batch::BatchBuilder;
 pub use cache::{PlanCache, StatementShape};
 pub use in_memory::InMemorySelect;
-pub use planner::{ClientProtocol, SessionState};
+pub use planner::SessionState;
 pub use prepared::PreparedStatement;
 pub use schema::{conflict_mode, prefix_index_statement};
 

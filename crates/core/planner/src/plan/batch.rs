@@ -2,9 +2,10 @@
 
 use super::changes::check_key_lengths;
 use super::combinations::check_expansion;
-use super::planner::{ClientProtocol, Markers, Planner};
+use super::planner::{Markers, Planner};
 use super::using;
 use super::write::PreparedWrite;
+use crate::ClientProtocol;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::{Environment, Typer};
 use crate::operation::{BatchOperation, CasOperation, ListChange, Operation, WriteOperation, WriteOrigin};

@@ -1,6 +1,7 @@
 //! The context of planning: the state of the session, and name resolution with errors that suggest the intended name.
 
 use super::wording::ErrorWording;
+use crate::ClientProtocol;
 use crate::error::{PlanResult, invalid, unknown_column};
 use crate::expression::{FunctionSources, TypedMarker};
 use crate::schema::{is_default_table_name, system_tables};
@@ -13,17 +14,6 @@ use dunlin_types::limits::VALUE_BYTES_MAX;
 use dunlin_types::schema::{ColumnDef, IndexDef, KeyspaceDef, Schema, UserType};
 use dunlin_types::{Consistency, SerialConsistency, TableDef};
 use std::sync::Arc;
-
-/// Wire protocol of a client. Native protocol clients were written for Cassandra, so they get Cassandra's
-/// defaults.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ClientProtocol {
-    /// The text protocol: ring tokens start at 0, plain new tables keep siblings, and reads return all siblings.
-    Text,
-    /// Cassandra's native protocol: ring tokens start at -2^63, new tables are `last_write_wins`, and reads
-    /// that do not select the causal context return one row per key.
-    Native,
-}
 
 /// Per-connection settings that persist between statements.
 #[derive(Debug, Clone)]

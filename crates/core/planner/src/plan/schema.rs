@@ -9,7 +9,8 @@ pub(super) mod with;
 
 pub use index::prefix_index_statement;
 
-use super::planner::{ClientProtocol, Planner};
+use super::planner::Planner;
+use crate::ClientProtocol;
 use crate::error::{PlanError, PlanResult, already_exists, invalid};
 use crate::operation::{ColumnChange, FieldChange, Operation, SchemaChange, TypeChange};
 use crate::schema::new_keyspace;

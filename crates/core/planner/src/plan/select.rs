@@ -3,9 +3,10 @@
 use super::indexes::{
     PreparedVectorSearch, SelectClauses, apply_text_options, check_access, check_patterns, index_predicates,
 };
-use super::planner::{ClientProtocol, Markers, Planner, SessionState, column, column_names};
+use super::planner::{Markers, Planner, SessionState, column, column_names};
 use super::restrictions::{Restrictions, has_in, token_bounds};
 use super::using::{self, declare, limit, token};
+use crate::ClientProtocol;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::projection::Projection;
 use crate::expression::{Environment, Typer};

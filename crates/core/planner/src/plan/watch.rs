@@ -1,8 +1,9 @@
 //! Planning of `WATCH`: a `SELECT` that is restricted to what can be followed row by row.
 
-use super::planner::{ClientProtocol, Markers, Planner, SessionState};
+use super::planner::{Markers, Planner, SessionState};
 use super::select::PreparedSelect;
 use super::using::{self, declare};
+use crate::ClientProtocol;
 use crate::error::{PlanResult, invalid};
 use crate::expression::{Environment, Typer};
 use crate::operation::WatchOperation;

@@ -56,7 +56,7 @@ impl LoginAttempt {
     }
 }
 
-/// The key under which the throttle counts an attempt.
+/// The keys of an attempt in the throttle's maps.
 #[derive(Clone, Copy)]
 struct AttemptKeys {
     network: IpAddr,
