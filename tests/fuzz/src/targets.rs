@@ -26,6 +26,7 @@ use dunlin_cluster::message::MembershipMessage;
 use dunlin_cql::Splitter;
 use dunlin_cql::text::reply::{CqlReply, ReplyReader};
 use dunlin_cql::value::{value_bytes, value_literal_from_text, value_text};
+use dunlin_peers::message::claim::{Claim, ClaimRequest, ClaimStep, Offer};
 use dunlin_peers::message::hints::Hint;
 use dunlin_peers::message::relay::RelayRequest;
 use dunlin_peers::message::scan::{
@@ -52,7 +53,7 @@ use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{LwwRecord, PartitionChanges, PaxosRecord, Receipt, ReceiptOutcome, SiblingSet};
 use dunlin_types::schema::{ColumnType, IndexId, Schema};
 use dunlin_types::{
-    Actor, CheckedRecord, Context, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros, Record,
+    Actor, CheckedRecord, Context, Dot, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros, Record,
     RecordBytes, RecordValue, TableId, Token, TokenRange,
 };
 use dunlin_watch::token::{fuzz_watch_token, watch_token_seeds};
@@ -317,24 +318,28 @@ fn message_seeds() -> Vec<Vec<u8>> {
             bytes: 1000,
         }),
     ];
+    let attempt = Dot { actor: Actor { host: HostId([1; 16]), generation: Generation(1) }, counter: 1 };
     for record in records() {
         let (durability, reason) = (Durability::Synced, MergeReason::Write);
         let idempotent = Some(IdempotentWrite { id: [4; 16], mark: WriteMark::Time(Micros(4)) });
-        requests.push(ReplicaRequest::Merge(MergeRequest {
+        let merge = MergeRequest {
             at: KeyAddress { table, token, key: key() },
             record: RecordBytes::from_record(&record),
             made: Micros(4),
             durability,
             reason,
             idempotent,
-        }));
+        };
+        let writes = Vec::from_iter(idempotent.map(|write| (attempt, write)));
+        requests.push(ReplicaRequest::Merge(merge.clone()));
+        requests.push(ReplicaRequest::Offer(Offer { merge, writes }.into()));
     }
-    requests.push(ReplicaRequest::LookupRequestId(RequestIdLookup {
-        limit: WaitLimit::HedgeDelay,
-        at: KeyAddress { table, token, key: key() },
-        id: [4; 16],
-        rows: Vec::new(),
-    }));
+    let at = KeyAddress { table, token, key: key() };
+    let lookup = RequestIdLookup { limit: WaitLimit::HedgeDelay, at, id: [4; 16], rows: Vec::new() };
+    requests.push(ReplicaRequest::LookupRequestId(lookup.clone()));
+    let claim = Claim { attempt, acceptors: vec![HostId([2; 16])] };
+    let step = ClaimStep::Grant { claim, replaces: vec![attempt] };
+    requests.push(ReplicaRequest::Claim(ClaimRequest { lookup, step, durability: Durability::Synced }.into()));
     requests.extend(scan_steps(table, token, &key()));
     let envelope = |request| Envelope { from: HostId([1; 16]), fence: Fence::default(), request };
     let request = envelope(requests[2].clone()).encode();
