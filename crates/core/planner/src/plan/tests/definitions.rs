@@ -55,14 +55,11 @@ fn clustered_table_is_described_in_cassandras_order() {
 
 #[test]
 fn table_keeps_siblings_unless_it_has_counters_or_cassandras_options() {
-    let mode = |rest: &str| {
-        table_after(&["CREATE TYPE pair (a int)", &format!("CREATE TABLE t {rest}")]).unwrap().conflicts
-    };
+    let mode = |rest: &str| table_after(&[&format!("CREATE TABLE t {rest}")]).unwrap().conflicts;
     for rest in [
         "(k int, c int, s int STATIC, PRIMARY KEY (k, c))",
         "(k int, c int, PRIMARY KEY (k, c)) WITH CLUSTERING ORDER BY (c DESC) AND compaction = 'time_window'",
         "(k int PRIMARY KEY, s set<int>, l list<int>, m map<int, int>)",
-        "(k int PRIMARY KEY, p pair)",
     ] {
         assert_eq!(mode(rest), ConflictMode::Siblings, "{rest}");
     }

@@ -356,7 +356,8 @@ fn explain_shows_the_token_of_a_partition_with_clustering_columns() {
     run(async {
         let node = TestNode::start().await;
         let mut shell = TestShell::new(&node);
-        shell.check("CREATE TABLE t (k int, c int, PRIMARY KEY (k, c))", "OK\n").await;
+        let create = "CREATE TABLE t (k int, c int, PRIMARY KEY (k, c)) WITH conflicts = 'last_write_wins'";
+        shell.check(create, "OK\n").await;
         shell.check("INSERT INTO t (k, c) VALUES (7, 1)", "OK\n").await;
         let selected = shell.text("SELECT token(k) FROM t WHERE k = 7").await;
         let token = selected.lines().find_map(|line| line.strip_prefix("ROW\t")).unwrap();
