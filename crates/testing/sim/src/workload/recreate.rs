@@ -1,8 +1,8 @@
-//! Recreate scenario: a populated table is dropped and recreated while a machine is down, and is then used
-//! through that machine as soon as it restarts.
+//! Recreate scenario: a populated table is dropped while a machine is down. It is used through that machine as soon as
+//! that restarts, and is created again once the machine reports it as missing.
 //!
-//! Invariant: if a node starts after all running nodes and a majority of every data center know the new
-//! table, it returns no row of the old table and loses no write that it acknowledged. This does not cover a
+//! Invariant: if a node starts after all running nodes and a majority of every data center know of the
+//! drop, it returns no row of the old table and loses no write that it acknowledged. This does not cover a
 //! node that keeps running while partitioned, one that starts next to such a node, or a lone node; none of them
 //! can know about the change.
 
@@ -14,7 +14,7 @@ use dunlin_check::oracle::{Rule, Violation};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_ring::{Layout, Member};
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
-use dunlin_types::{Consistency, Key, TableId};
+use dunlin_types::{Consistency, ErrorCode, Key};
 use std::sync::Arc;
 
 /// Number of rows written to the old table.
@@ -36,7 +36,7 @@ const LEVELS: [Consistency; 6] = [
 ];
 
 impl SimClient {
-    /// Drops and recreates a table while `machine` is down, uses the table through it after its restart, and
+    /// Drops a table while `machine` is down, recreates and uses the table after its restart, and
     /// returns the violations found. With `isolate`, the machine is partitioned for a while after it
     /// restarts.
     pub async fn recreate(
@@ -47,25 +47,23 @@ impl SimClient {
         isolate: bool,
     ) -> Vec<Violation> {
         let table = format!("again{number}");
-        let create = format!("CREATE TABLE {KEYSPACE}.{table} (k text PRIMARY KEY, v text);");
-        if !self.execute_elsewhere(machine, &create).await {
+        if !self.execute_elsewhere(machine, &create(&table)).await {
             return Vec::new();
         }
         for row in 0..OLD_ROWS {
             let insert = format!("INSERT INTO {KEYSPACE}.{table} (k, v) VALUES ('old{row}', 'old');");
             self.execute_elsewhere(machine, &insert).await;
         }
-        let old = id_of(&self.cluster, &table);
         // A fault injected after healing would never be reverted.
         if self.cluster.is_healed() {
             return Vec::new();
         }
         self.cluster.inject(SimFault::Kill { machine, lasts: downtime });
         let drop = format!("DROP TABLE {KEYSPACE}.{table};");
-        if !self.execute_elsewhere(machine, &drop).await || !self.execute_elsewhere(machine, &create).await {
+        if !self.execute_elsewhere(machine, &drop).await {
             return Vec::new();
         }
-        while !is_replaced(&self.cluster, &table, &old) {
+        while !is_dropped(&self.cluster, &table) {
             if self.workload.is_over() {
                 return Vec::new();
             }
@@ -97,6 +95,7 @@ impl SimClient {
 
     async fn probe(mut self, machine: u32, process: u32, table: String) -> Vec<Violation> {
         let (mut violations, mut keys) = (Vec::new(), Vec::new());
+        let mut is_created = false;
         let mut until = self.now() + FIRST_RESPONSE_TIMEOUT;
         for number in 0.. {
             self.cluster.world.sleep(self.rng.below(4 * MILLISECOND)).await;
@@ -119,6 +118,9 @@ impl SimClient {
             self.workload.enter();
             let reply = self.execute(running, &text).await;
             self.workload.leave();
+            if reply.as_ref().is_some_and(|reply| reply.code() == Some(ErrorCode::Invalid)) {
+                is_created |= self.execute_elsewhere(machine, &create(&table)).await;
+            }
             let Some(reply) = reply.filter(|reply| reply.code().is_none()) else { continue };
             if was_lone || views.peek().is_lone {
                 continue;
@@ -139,31 +141,31 @@ impl SimClient {
                 break;
             }
         }
-        self.workload.note_recreated(Recreated { table, keys });
+        if is_created {
+            self.workload.note_recreated(Recreated { table, keys });
+        }
         violations
     }
 }
 
-/// Returns the table's id on each running node that has it.
-fn id_of(cluster: &SimCluster, table: &str) -> Vec<TableId> {
-    let nodes = cluster.running_all();
-    nodes.iter().filter_map(|r| r.node.view().schema.table(KEYSPACE, table).map(|def| def.id)).collect()
+fn create(table: &str) -> String {
+    format!("CREATE TABLE {KEYSPACE}.{table} (k text PRIMARY KEY, v text);")
 }
 
-/// Returns whether a node that starts now must learn of the new table: a majority of every data center has
-/// it, and no running node still has the old one.
-fn is_replaced(cluster: &SimCluster, table: &str, old: &[TableId]) -> bool {
+/// Returns whether a node that starts now must learn of the drop: a majority of every data center lacks
+/// the table, and no running node still has it.
+fn is_dropped(cluster: &SimCluster, table: &str) -> bool {
     let views: Vec<_> = cluster.running_all().iter().map(|running| running.node.view()).collect();
-    let has_new = |member: &&Member| {
-        views.iter().any(|view| view.me == member.host && view.schema.table(KEYSPACE, table).is_some())
+    let has_drop = |member: &&Member| {
+        views.iter().any(|view| view.me == member.host && view.schema.has_table_entry(KEYSPACE, table))
     };
     let knows_everywhere = |layout: &Arc<Layout>| {
         layout.members.iter().all(|member| {
             let local = || layout.members.iter().filter(|other| other.data_center == member.data_center);
-            local().filter(has_new).count() > local().count() / 2
+            local().filter(has_drop).count() > local().count() / 2
         })
     };
-    id_of(cluster, table).iter().all(|id| !old.contains(id))
+    views.iter().all(|view| view.schema.table(KEYSPACE, table).is_none())
         && views
             .iter()
             .filter_map(|view| view.newest_layout())

@@ -44,10 +44,12 @@ impl SimClient {
         let conflicts = self.rng.pick(&["siblings", "last_write_wins"]);
         let columns = "(k int, c int, v int, PRIMARY KEY (k, c))";
         self.query(&format!("CREATE KEYSPACE emptied WITH replication = {};", simple(3))).await?;
-        let create = format!("CREATE TABLE emptied.t {columns} WITH conflicts = '{conflicts}';");
-        self.query(&create).await?;
+        for table in ["t", "undone"] {
+            self.query(&format!("CREATE TABLE emptied.{table} {columns} WITH conflicts = '{conflicts}';"))
+                .await?;
+        }
         self.truncate_under_load().await?;
-        self.undo_with_a_late_node(&create).await?;
+        self.undo_with_a_late_node().await?;
         self.cluster.world.trace_event("truncation undone", &[]);
         self.query("DROP KEYSPACE emptied;").await.map(drop)
     }
@@ -68,10 +70,11 @@ impl SimClient {
     /// Checks that the table has all `required` rows, and none but those that are `allowed`.
     async fn expect_rows(
         &mut self,
+        table: &str,
         required: &BTreeSet<u64>,
         allowed: &BTreeSet<u64>,
     ) -> Result<(), Violation> {
-        let found = self.query_numbers(&format!("SELECT c FROM emptied.t {USING};")).await?;
+        let found = self.query_numbers(&format!("SELECT c FROM emptied.{table} {USING};")).await?;
         let rule = match (found.is_subset(allowed), found.is_superset(required)) {
             (true, true) => return Ok(()),
             (false, _) => Rule::RESURRECTION,
@@ -113,10 +116,10 @@ impl SimClient {
         let (later, truncated) = join(try_join_all(races), truncate).await;
         truncated?;
         let required = later?.into_iter().flatten().collect();
-        self.expect_rows(&required, &(100..(RACERS + 1) * 100).collect()).await
+        self.expect_rows("t", &required, &(100..(RACERS + 1) * 100).collect()).await
     }
 
-    async fn undo_with_a_late_node(&mut self, create: &str) -> Result<(), Violation> {
+    async fn undo_with_a_late_node(&mut self) -> Result<(), Violation> {
         self.query("TRUNCATE emptied.t;").await?;
         self.insert_rows(0..12).await?;
         let (cluster, late) = (self.cluster.clone(), self.ready_machine(&[]));
@@ -130,12 +133,11 @@ impl SimClient {
         let id =
             cluster.running(machine).and_then(|on| Some(on.node.view().schema.table("emptied", "t")?.id));
         let Some(id) = id else { return Ok(()) };
-        // `TRUNCATE` would need the node that is down.
+        // `TRUNCATE` would need the node that is down, and so would a new table of the same name.
         self.query("DROP TABLE emptied.t;").await?;
-        self.query(create).await?;
         // This is rejected if the node that is down has the only replica of some token in its data center.
         if is_early && self.undo(machine, id).await.is_ok() {
-            self.expect_rows(&rows, &rows).await?;
+            self.expect_rows("undone", &rows, &rows).await?;
         }
         cluster.start(late);
         cluster.world.sleep(MILLISECOND).await;
@@ -150,7 +152,7 @@ impl SimClient {
         self.undo(late, id)
             .await
             .map_err(|why| violation(Rule::NOT_HEALED, format!("the undo failed: {why}")))?;
-        self.expect_rows(&rows, &rows).await
+        self.expect_rows("undone", &rows, &rows).await
     }
 
     /// Restores the automatic snapshot of table `id` through a machine, once all running nodes have taken it.
@@ -163,8 +165,13 @@ impl SimClient {
         }
         let running = self.cluster.running(machine).ok_or("the node is down")?;
         let (coordinator, store) = (running.node.coordinator().clone(), running.node.store.clone());
-        let into =
-            running.node.view().schema.shared_table("emptied", "t").cloned().ok_or("the table is gone")?;
+        let into = running
+            .node
+            .view()
+            .schema
+            .shared_table("emptied", "undone")
+            .cloned()
+            .ok_or("the table is gone")?;
         let (name, table) = (format!("dropped-emptied.t-{id}"), "emptied.t".to_owned());
         let params = RestoreParams { name, table, ..RestoreParams::default() };
         let restore = async move {
