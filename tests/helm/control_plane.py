@@ -103,7 +103,9 @@ class ControlPlane:
         stack.callback(process.kill)
 
     def is_up(self):
+        """The controller manager exits if the API server is not healthy within ten seconds."""
         try:
+            self.opener.open(f"{SERVER}/readyz", timeout=60).close()
             return self.call("/api/v1/namespaces/default")
         except OSError:
             return False
@@ -143,7 +145,8 @@ class ControlPlane:
         config = self.write_config("controllers", users["system:kube-controller-manager"])
         client = [f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0"]
         self.spawn(stack, "kube-controller-manager", *client, f"--controllers={CONTROLLERS}")
-        self.spawn(stack, "kube-scheduler", *client)
+        # Under load, the scheduler can miss that a claim was bound, and would try again only after five minutes.
+        self.spawn(stack, "kube-scheduler", *client, "--pod-max-in-unschedulable-pods-duration=5s")
         restricted = {"pod-security.kubernetes.io/enforce": "restricted"}
         self.call("/api/v1/namespaces", {"metadata": {"name": "db", "labels": restricted}})
         for number in range(6):
