@@ -140,17 +140,21 @@ def check_upgrade_with_a_pod_down(release: Release) -> None:
     """Checks that the job refuses an upgrade, and that the admission policy holds one that has begun."""
     pods = release.plane.nodes()
     with release.hanging("dunlin-0"):
-        release.upgrade(secrets={"revision": 2}, fails=True)
+        release.upgrade(secrets={"revision": 3}, fails=True)
         assert "dunlin-0 is not ready" in release.plane.job_log("dunlin-scale")
         run("helm", "rollback", "dunlin", "1", fails=True)
 
         run("kubectl", "annotate", "pod", "dunlin-0", "dunlin/may-be-down=true")
-        release.upgrade(secrets={"revision": 2})
+        # Helm accepts no upgrade while its last rollback is unfinished.
+        run("helm", "rollback", "dunlin", "1")
+        release.upgrade(secrets={"revision": 3})
         wait_until(
             "the controller has tried to restart a pod",
             lambda: "another node is not ready" in run("kubectl", "get", "events") or release.plane.nodes() != pods,
         )
         assert release.plane.nodes() == pods, "a second node was stopped"
+    release.settle(3)
+    assert not set(pods.values()) & set(release.plane.nodes().values()), "the update did not continue"
 
 
 def check_restarts(release):
@@ -159,7 +163,7 @@ def check_restarts(release):
     with release.hanging("dunlin-2"):
         release.upgrade()
     release.settle(3)
-    check_upgrade_with_a_pod_down(release)
+    release.upgrade(secrets={"revision": 2})
     release.settle(3)
     assert not set(pods.values()) & set(release.plane.nodes().values())
     assert [name for name, data in release.secrets().items() if data != secrets[name]] == ["dunlin-nodes"]
@@ -172,6 +176,8 @@ def check_restarts(release):
     release.upgrade(secrets={"revision": 2})
     release.settle(3)
     assert (release.secrets(), release.host_ids()) == (secrets, members)
+    # The policy must still work after a new installation.
+    check_upgrade_with_a_pod_down(release)
     release.check_rows()
 
     run("kubectl", "delete", "secret", "dunlin-ca")

@@ -1,6 +1,9 @@
 {{- /*
 Holds a rolling update while a pod is not ready. The job can check that only before an upgrade, and no disruption budget
 applies to the StatefulSet controller, which repeats a rejected deletion by itself.
+
+Both objects outlast `helm uninstall`, and do nothing without the StatefulSet. Once the last such policy is deleted, the
+API server of Kubernetes 1.34 no longer sees changes of StatefulSets, and a new policy has no effect until it restarts.
 */ -}}
 {{- if .Values.scalingPolicy }}
 {{- $name := include "dunlin.name" . }}
@@ -10,6 +13,7 @@ kind: ValidatingAdmissionPolicy
 metadata:
   name: {{ $policy }}
   labels: {{- include "dunlin.labels" . | nindent 4 }}
+  annotations: { helm.sh/resource-policy: keep }
 spec:
   paramKind: { apiVersion: apps/v1, kind: StatefulSet }
   matchConstraints:
@@ -39,6 +43,7 @@ kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: {{ $policy }}
   labels: {{- include "dunlin.labels" . | nindent 4 }}
+  annotations: { helm.sh/resource-policy: keep }
 spec:
   policyName: {{ $policy }}
   paramRef: { name: {{ $name }}, namespace: {{ quote .Release.Namespace }}, parameterNotFoundAction: Allow }
