@@ -53,8 +53,8 @@ use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{LwwRecord, PartitionChanges, PaxosRecord, Receipt, ReceiptOutcome, SiblingSet};
 use dunlin_types::schema::{ColumnType, IndexId, Schema};
 use dunlin_types::{
-    Actor, CheckedRecord, Context, Dot, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros, Record,
-    RecordBytes, RecordValue, TableId, Token, TokenRange,
+    Actor, CheckedRecord, Context, Dot, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros,
+    Record, RecordBytes, RecordValue, TableId, Token, TokenRange,
 };
 use dunlin_watch::token::{fuzz_watch_token, watch_token_seeds};
 use std::sync::LazyLock;
@@ -339,7 +339,8 @@ fn message_seeds() -> Vec<Vec<u8>> {
     requests.push(ReplicaRequest::LookupRequestId(lookup.clone()));
     let claim = Claim { attempt, acceptors: vec![HostId([2; 16])] };
     let step = ClaimStep::Grant { claim, replaces: vec![attempt] };
-    requests.push(ReplicaRequest::Claim(ClaimRequest { lookup, step, durability: Durability::Synced }.into()));
+    requests
+        .push(ReplicaRequest::Claim(ClaimRequest { lookup, step, durability: Durability::Synced }.into()));
     requests.extend(scan_steps(table, token, &key()));
     let envelope = |request| Envelope { from: HostId([1; 16]), fence: Fence::default(), request };
     let request = envelope(requests[2].clone()).encode();

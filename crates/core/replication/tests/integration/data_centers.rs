@@ -221,8 +221,10 @@ fn relay_passes_on_only_writes_and_the_hints_that_it_has_accepted() {
         cluster.sim.run(cluster.nodes[4].handler.dispatch(envelope, Duration::from_secs(1)))
     };
     assert_eq!(relay(ReplicaRequest::Ping), ReplicaResponse::Rejected(ReplicaRejection::Malformed));
+    let hints = vec![crate::hints::hint_builder(&cluster)("k")];
+    cluster.net.calls.lock().unwrap().clear();
     cluster.nodes[4].store.full.store(true, Ordering::SeqCst);
-    let hints = ReplicaRequest::Hints(HintsRequest { purpose: HintsPurpose::Deliver, hints: Vec::new() });
+    let hints = ReplicaRequest::Hints(HintsRequest { purpose: HintsPurpose::Deliver, hints });
     let own = ReplicaResponse::Rejected(ReplicaRejection::DiskFull).encode();
     assert_eq!(relay(hints), ReplicaResponse::Relayed(vec![Some(own), None]));
     assert!(cluster.net.calls.lock().unwrap().is_empty());

@@ -51,7 +51,7 @@ pub fn is_accounted_for(stats: &HintStats) -> bool {
 }
 
 /// Writes a record, and returns a function that builds a hint of it, with the current time, for any key.
-fn hint_builder(cluster: &RequestTestCluster) -> impl Fn(&str) -> Hint {
+pub(crate) fn hint_builder(cluster: &RequestTestCluster) -> impl Fn(&str) -> Hint {
     let record = cluster.sim.run(async {
         cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
         cluster.nodes[0].store.peek(&key("k")).unwrap()

@@ -293,7 +293,9 @@ mod tests {
             let mut session = TextSession::new(node.services.clone());
             for (table, key, row) in [("narrow", "k", "k = 1"), ("wide", "k, c", "k = 1 AND c = 1")] {
                 let columns = format!("k int, c int, s set<int>, l list<int>, PRIMARY KEY ({key})");
-                session.execute(&format!("CREATE TABLE {table} ({columns})")).await;
+                session
+                    .execute(&format!("CREATE TABLE {table} ({columns}) WITH conflicts = 'last_write_wins'"))
+                    .await;
                 let mut accesses = Vec::new();
                 for change in ["s += {1}", "s += {2}", "s -= {1, 2}", "s = {2}", "s += {2}, l += [2]"] {
                     let text = format!("UPDATE {table} SET {change} WHERE {row}");
