@@ -122,3 +122,23 @@ fn long_chain_goes_on_patching_a_document_but_leaves_no_member_that_it_removes()
         stop_all(&nodes).await;
     });
 }
+
+#[test]
+fn context_of_a_retried_upsert_does_not_pretend_to_remove_older_elements() {
+    run(async {
+        let nodes = start_cluster(&Arc::new(Hub::default()), &three_disks(), |i| config(i, 3)).await;
+        ok(&nodes[0], "CREATE TABLE t (k int PRIMARY KEY, m map<int, int>)").await;
+        ok(&nodes[0], "UPDATE t USING CONSISTENCY ALL SET m[1] = 1 WHERE k = 0").await;
+        let upsert = "UPDATE t USING CONSISTENCY ALL AND \
+                      REQUEST '6f1c1d0e-5a53-4d0b-9d57-0c6a1f2b3c4d' SET m[2] = 2 WHERE k = 0";
+        ok(&nodes[0], upsert).await;
+
+        let mut chain = Chain { nodes: &nodes, context: String::new(), writes: 0 };
+        assert!(chain.write(upsert).await);
+        assert!(chain.write("UPDATE t $USING SET m[3] = 3 WHERE k = 0").await);
+        assert!(chain.write("DELETE m[2] FROM t $USING WHERE k = 0").await);
+        assert!(!chain.write("DELETE m[1] FROM t $USING WHERE k = 0").await);
+        assert_eq!(rows(&nodes[0], "SELECT m FROM t WHERE k = 0").await, ["{1: 1, 3: 3}"]);
+        stop_all(&nodes).await;
+    });
+}

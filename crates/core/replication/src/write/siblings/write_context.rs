@@ -15,9 +15,6 @@ const INTERVALS_MAX: usize = 8;
 const LIVE_INTERVALS_MAX: usize = 64;
 
 /// Returns the client's context plus the dot of its write.
-///
-/// For a retry, the versions that an upsert superseded are no longer known. Returning a smaller context than
-/// the first response is safe.
 pub(super) fn context_with(row: &RowWrite, mark: WriteMark, table: &TableDef) -> Context {
     let mut context = row.given_context().cloned().unwrap_or_default();
     context.note_column(row.last_added_column(table));
@@ -29,6 +26,9 @@ pub(super) fn context_with(row: &RowWrite, mark: WriteMark, table: &TableDef) ->
 
 /// Returns the context for the response to a write that has resulted in `record`. It is the row's whole context if the
 /// client has seen every write there, or after a new upsert that leaves no conflict. Otherwise it is [`context_with`].
+///
+/// Invariant V20: the retry of an upsert no longer knows what its first attempt has read. The older cells may be the
+/// client's own, so they are [noted as forgotten](Context::note_forgotten).
 pub(super) fn write_context(
     core: &ReplicationCore,
     version: Version,
@@ -45,7 +45,14 @@ pub(super) fn write_context(
 
     // A read would return the same. Single dots instead would accumulate in a chain of writes.
     let is_complete = is_new_upsert && has_no_conflict() || set.all_writes(is_seen);
-    let context = if is_complete { set.seen().clone() } else { context_with(row, mark, table) };
+    let mut context = if is_complete { set.seen().clone() } else { context_with(row, mark, table) };
+    if !is_complete && row.context.is_none() && set.has_cell_map() && has_no_conflict() {
+        let (own, others): (Vec<_>, Vec<_>) = set.writes().into_iter().partition(|(dot, _)| is_seen(*dot));
+        let until = own.first().map_or_else(|| set.written_max(), |(_, written)| *written);
+        if let Some(time) = others.iter().map(|(_, written)| *written).filter(|at| *at <= until).max() {
+            context.note_forgotten(time);
+        }
+    }
     if context.intervals().len() > INTERVALS_MAX { shortened(&context, set) } else { context }
 }
 
