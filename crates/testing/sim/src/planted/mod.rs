@@ -133,6 +133,7 @@ fn merging_options(drawn: SimOptions, bug: Bug) -> SimOptions {
                 }),
                 write_levels: vec![(Consistency::Quorum, 1)],
                 replicas: if is_crash { [1, 0] } else { options.replicas },
+                faults: if is_crash { 12 } else { options.faults },
                 gc_grace_s: LONG_GC_GRACE_S,
                 think_time: 20 * MILLISECOND,
                 ..with_faults(&options, if is_crash { &["kill"] } else { &["isolate", "cut"] })

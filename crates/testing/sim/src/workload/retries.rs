@@ -12,8 +12,10 @@ use dunlin_types::Consistency;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use futures::future::join;
 
-/// Maximum number of attempts. A digit of a counter can show that three have counted.
+/// Maximum number of attempts that may be applied. A digit of a counter can show that three have counted.
 const ATTEMPTS_MAX: usize = 3;
+/// Maximum number of retries, including those that fail with `applied=no`. They outlast the restart of a node.
+const RETRIES_MAX: u64 = 8;
 /// Time by which a tombstone may be older than the first attempt of the write that it deletes.
 const CLOCK_SLACK: Nanos = 100 * MILLISECOND;
 
@@ -91,6 +93,7 @@ impl SimClient {
         let overlapping = async {
             let second = second?;
             self.cluster.world.sleep(delay).await;
+            self.cluster.world.is_running(second.host, second.process).then_some(())?;
             Some(self.send_attempt(second, level, &patient).await)
         };
         let (first, second) = join(self.send_attempt(running, level, text), overlapping).await;
@@ -98,15 +101,21 @@ impl SimClient {
 
         let acknowledges =
             |(_, outcome, _): &&(_, WriteOutcome, _)| matches!(outcome, WriteOutcome::Acknowledged(_));
-        while attempts.len() < ATTEMPTS_MAX
-            && (attempts.iter().find(acknowledges).is_none() || is_response_lost && attempts.len() == 1)
-        {
-            self.cluster.world.sleep(self.rng.heavy_tail(0, 300 * MILLISECOND)).await;
+        attempts.retain(|(_, outcome, _)| *outcome != WriteOutcome::NotApplied);
+        for retry in 0..RETRIES_MAX {
+            let acknowledged = attempts.iter().filter(acknowledges).count();
+            if attempts.len() == ATTEMPTS_MAX || acknowledged > usize::from(is_response_lost) {
+                break;
+            }
+            self.cluster
+                .world
+                .sleep(retry * 50 * MILLISECOND + self.rng.heavy_tail(0, 300 * MILLISECOND))
+                .await;
             let Some(running) = self.node() else { break };
-            attempts.push(self.send_attempt(running, level, &patient).await);
+            let attempt = self.send_attempt(running, level, &patient).await;
+            attempts.extend(Some(attempt).filter(|(_, outcome, _)| *outcome != WriteOutcome::NotApplied));
         }
 
-        attempts.retain(|(_, outcome, _)| *outcome != WriteOutcome::NotApplied);
         retries.levels.extend(attempts.iter().map(|(level, ..)| *level));
         let is_once = attempts.len() < 2 || self.takes_effect_once(&retries, may_be_deleted);
         let write = &mut self.workload.placed(table).writes[id];
