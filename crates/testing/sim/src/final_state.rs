@@ -13,6 +13,8 @@ use dunlin_repair::RepairScope;
 use dunlin_types::consistency::majority;
 use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{Key, TableDef};
+use futures::FutureExt;
+use futures::future::{AbortHandle, abortable};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,10 +33,11 @@ pub struct ConvergedTable {
 }
 
 /// Repairs every node if the outcome of an offer has stayed unknown. Such a write may be on one replica, and has no hints
-/// because a retry may have taken its place.
-fn repair_unknown_offers(cluster: &Arc<SimCluster>) {
-    if !cluster.world.trace().coverage().contains_key("offer_unknown") {
-        return;
+/// because a retry may have taken its place. Returns the handles that end the repairs.
+fn repair_unknown_offers(cluster: &Arc<SimCluster>) -> Vec<AbortHandle> {
+    let mut handles = Vec::new();
+    if !cluster.options.hints_only || !cluster.world.trace().coverage().contains_key("offer_unknown") {
+        return handles;
     }
     for machine in 0..cluster.len() {
         let Some(running) = cluster.running(machine) else { continue };
@@ -47,8 +50,11 @@ fn repair_unknown_offers(cluster: &Arc<SimCluster>) {
                 drop(repairer.run_once(&RepairScope::default(), &|_| {}).await);
             }
         };
-        cluster.world.spawn(cluster.host(machine), "repair", Box::pin(repair));
+        let (repair, handle) = abortable(repair);
+        cluster.world.spawn(cluster.host(machine), "repair", Box::pin(repair.map(drop)));
+        handles.push(handle);
     }
+    handles
 }
 
 impl ConvergedTable {
@@ -58,10 +64,10 @@ impl ConvergedTable {
     ///
     /// Returns a violation if that takes longer than [`HEAL_WITHIN`].
     pub async fn wait_for(cluster: &Arc<SimCluster>, table: &str) -> Result<ConvergedTable, Violation> {
-        if cluster.options.hints_only {
-            repair_unknown_offers(cluster);
-        }
-        let records = cluster.wait_until_converged(HEAL_WITHIN, (KEYSPACE, table)).await.map_err(|why| {
+        let repairs = repair_unknown_offers(cluster);
+        let converged = cluster.wait_until_converged(HEAL_WITHIN, (KEYSPACE, table)).await;
+        repairs.iter().for_each(AbortHandle::abort);
+        let records = converged.map_err(|why| {
             let hints_only = cluster.options.hints_only && why.rule == Rule::DIVERGENCE;
             let rule = if hints_only { Rule::HINT_UNACCOUNTED } else { why.rule };
             Violation { rule, message: format!("table {table}: {}", why.message) }

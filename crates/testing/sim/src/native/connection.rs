@@ -16,6 +16,7 @@ use dunlin_native::wire::{put_bytes, put_string};
 use dunlin_node::{Node, Worker};
 use dunlin_query::ClientServices;
 use dunlin_testkit::executor::{MachineId, SimWorld};
+use dunlin_types::ErrorCode;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -138,7 +139,10 @@ impl DriverConnection {
             put_string(&mut options, "COMPRESSION");
             put_string(&mut options, "lz4");
         }
-        let response = self.request((0, opcode::STARTUP, options)).await;
+        let response = match self.request((0, opcode::STARTUP, options)).await {
+            DriverResponse::Reply(rejected) if logs_in => return Err(rejected),
+            response => response,
+        };
         assert_eq!(response, if logs_in { DriverResponse::Authenticate } else { DriverResponse::Ready });
         if logs_in {
             let mut token = Vec::new();
@@ -160,7 +164,7 @@ async fn multiplex(pipe: DuplexStream, mut receiver: mpsc::Receiver<DriverCall>,
         while let Some(((flags, opcode, body), response)) = receiver.recv().await {
             let stream =
                 (0..).find(|stream| !streams.lock().contains_key(stream)).expect("a stream id must be free");
-            streams.lock().insert(stream, response);
+            streams.lock().insert(stream, (opcode, response));
             let mut out = Vec::new();
             frame::put(&mut out, (stream, opcode, flags), format, |out| out.extend(body));
             out[0] = format.version().number();
@@ -193,11 +197,15 @@ async fn multiplex(pipe: DuplexStream, mut receiver: mpsc::Receiver<DriverCall>,
                 let caller = streams.lock().remove(&i16::from_be_bytes([high, low]));
                 let response = DriverResponse::decode(flags, opcode, body)
                     .expect("the node must send well-formed responses");
-                _ = caller.expect("every response must match a pending request").send(response);
+                _ = caller.expect("every response must match a pending request").1.send(response);
             }
         }
         assert!(input.is_empty() && frames.is_empty(), "the node must send complete frames");
-        assert!(streams.lock().is_empty(), "the connection closed with requests still pending");
+        for (request, caller) in std::mem::take(&mut *streams.lock()).into_values() {
+            assert_eq!(request, opcode::AUTH_RESPONSE, "the connection closed with requests still pending");
+            let closed = CqlReply::error(ErrorCode::NotReady, "the node could not check the login");
+            _ = caller.send(DriverResponse::Reply(closed.with("applied", "no")));
+        }
     };
     futures::future::join(send, receive).await;
 }

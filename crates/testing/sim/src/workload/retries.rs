@@ -102,6 +102,10 @@ impl SimClient {
         let acknowledges =
             |(_, outcome, _): &&(_, WriteOutcome, _)| matches!(outcome, WriteOutcome::Acknowledged(_));
         attempts.retain(|(_, outcome, _)| *outcome != WriteOutcome::NotApplied);
+        // Time for a node to crash and restart.
+        if is_response_lost && self.rng.chance(0.15) {
+            self.cluster.world.sleep(1500 * MILLISECOND).await;
+        }
         for retry in 0..RETRIES_MAX {
             let acknowledged = attempts.iter().filter(acknowledges).count();
             if attempts.len() == ATTEMPTS_MAX || acknowledged > usize::from(is_response_lost) {
