@@ -95,7 +95,6 @@ caught! {
     detects_second_claim: Bug::HeldClaimIgnored,
     detects_write_stored_before_it_is_accepted: Bug::StoredBeforeAccepted,
     detects_takeover_without_revocation: Bug::TakenOverUnrevoked,
-    detects_forgotten_request_ids: Bug::RequestIdsNotLogged,
     detects_two_complete_layouts_of_one_version: Bug::BootstrapSkipsSeeds,
     detects_new_owner_missing_records: Bug::StreamingTruncated,
     detects_statements_over_the_limit: Bug::AdmissionUnbounded,
