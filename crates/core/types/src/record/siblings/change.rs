@@ -25,8 +25,9 @@ pub enum ChangeError {
     IndexesArray,
     /// The result depends on whether the client has seen a write that its context [may have forgotten](Context::forgotten).
     #[error(
-        "the context comes from a long chain of writes between those of other clients, and no longer tells whether you \
-         have seen the values that this write replaces: read the key again, and pass the context of that read"
+        "the context comes from a retry or from a long chain of writes between those of other clients, and no longer \
+         tells whether you have seen the values that this write replaces: read the key again, and pass the context of \
+         that read"
     )]
     Forgotten,
     /// The changes or the cell map are malformed.
