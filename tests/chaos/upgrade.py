@@ -48,7 +48,9 @@ def operate(cluster, old, new, note):
     for here, there in (old, new), (new, old):
         note(f"schema change, scan, repair and snapshot through {here}")
         name = f"mixed{next(NUMBERS)}"
-        here.execute(f"CREATE TABLE {name} (k text, a text, b int, PRIMARY KEY (k, b)) WITH conflicts = 'last_write_wins'")
+        here.execute(
+            f"CREATE TABLE {name} (k text, a text, b int, PRIMARY KEY (k, b)) WITH conflicts = 'last_write_wins'"
+        )
         there.execute(f"TRACING ON; INSERT INTO {name} (k, a, b) VALUES ('k', 'written', 1) USING CONSISTENCY ALL")
         if "written" not in here.execute(f"SELECT * FROM {name} USING CONSISTENCY ALL"):
             raise Failed(f"{here} does not read what {there} wrote")

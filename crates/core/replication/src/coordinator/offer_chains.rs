@@ -106,7 +106,6 @@ impl Default for OfferChains {
 }
 
 impl OfferChains {
-    #[expect(clippy::cast_possible_truncation, reason = "the remainder is small")]
     fn stripe(&self, token: Token) -> &Mutex<Stripe> {
         &self.0[(token.0 % STRIPES) as usize]
     }

@@ -9,24 +9,29 @@ use std::sync::Arc;
 const BYTES_MAX: u64 = 256 << 10;
 
 fn open(fs: &Arc<MemFs>) -> Engine {
-    Engine::open(fs.clone(), EngineOptions { notes_bytes_max: BYTES_MAX, ..EngineOptions::small() }).unwrap()
+    Engine::open(fs.clone(), EngineOptions { notes_bytes_max: BYTES_MAX, ..EngineOptions::small() })
+        .expect("the engine must open")
 }
 
 /// Logs and commits notes of 100 bytes that begin with their numbers.
 fn log(engine: &Engine, numbers: std::ops::Range<u32>) {
     for number in numbers {
-        engine.log_note(&[&number.to_be_bytes()[..], &[0; 96]].concat()).unwrap();
+        engine.log_note(&[&number.to_be_bytes()[..], &[0; 96]].concat()).expect("the note must be logged");
         if number % 10 == 9 {
-            engine.commit().unwrap();
-            while engine.maintenance(MaintenanceLane::Any).unwrap().worked {}
+            engine.commit().expect("the commit must succeed");
+            while engine.maintenance(MaintenanceLane::Any).expect("maintenance must succeed").worked {}
         }
     }
-    engine.commit().unwrap();
+    engine.commit().expect("the commit must succeed");
 }
 
 fn numbers(engine: &Engine) -> Vec<u32> {
     let mut found = Vec::new();
-    engine.read_notes(&mut |note| found.push(u32::from_be_bytes(*note.first_chunk().unwrap()))).unwrap();
+    engine
+        .read_notes(&mut |note| {
+            found.push(u32::from_be_bytes(*note.first_chunk().expect("a note begins with its number")))
+        })
+        .expect("the notes must be readable");
     found
 }
 

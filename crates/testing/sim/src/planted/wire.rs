@@ -60,6 +60,10 @@ const REQUEST_CHANGES: [fn(Bug, &mut ReplicaRequest); 6] = [
     paxos::alter_request,
 ];
 
+fn decode(bytes: Bytes) -> ReplicaResponse {
+    ReplicaResponse::decode(&bytes).expect("a response from a node of this build must decode")
+}
+
 impl Transport for BuggyTransport {
     fn call(&self, to: SocketAddr, lane: Lane, body: Bytes, timeout: Duration) -> PendingResponse {
         // Even an isolated node keeps trying to gossip.
@@ -109,9 +113,6 @@ impl Transport for BuggyTransport {
             if let (Bug::ForwardedTwice, ReplicaRequest::Coordinate(..)) = (bug, &envelope.request) {
                 send().await?;
             }
-            let decode = |bytes: Bytes| {
-                ReplicaResponse::decode(&bytes).expect("a response from a node of this build must decode")
-            };
             let mut response = send().await.map(decode);
             if let Some(substitute) = claims::substitute(bug, &envelope.request, response.as_ref().ok()) {
                 response = Ok(substitute);

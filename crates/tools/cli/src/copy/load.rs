@@ -171,7 +171,9 @@ async fn next_record<R: AsyncRead + Unpin>(
 ) -> std::io::Result<Option<FileRecord>> {
     let Some(tally) = copy_progress.tally.get() else { return records.next().await };
     let Some(record) = tally.unless_stopped(records.next()).await.transpose()? else { return Ok(None) };
-    record.iter().for_each(|record| tally.begin(record));
+    if let Some(record) = &record {
+        tally.begin(record);
+    }
     // The last line need not end with a line break.
     tally.next_line.set(record.as_ref().map(|record| records.next_line().max(record.line + 1)));
     Ok(record)

@@ -271,7 +271,9 @@ impl<'t> RowSender<'t> {
         }
         let tally = self.copy_progress.tally.get();
         if let Some((tally, failure)) = tally.zip(outcome.as_ref().err()) {
-            rows.iter().for_each(|row| tally.fail(row.line, failure.maybe_applied()));
+            for row in &rows {
+                tally.fail(row.line, failure.maybe_applied());
+            }
         }
 
         match outcome {
