@@ -7,7 +7,7 @@ use crate::batch_log::OpenBatch;
 use crate::coordinator::{Coordinator, GetRequest, PutRequest, WriteTime};
 use crate::quorum::errors::{below_floor, not_applied};
 use crate::quorum::target::RequestTarget;
-use crate::write::dedup::claim::{Admission, Attempt, FirstCopy, IdentifiedWrite};
+use crate::write::dedup::claim::{ClaimOutcome, ClaimedAttempt, FirstCopy, IdentifiedWrite};
 use crate::write::latest::LocalTimestamp;
 use crate::write::range_delete::RangeReader;
 use crate::write::read_before_write::ROWS_IN_PARALLEL;
@@ -53,7 +53,7 @@ pub(crate) struct BatchPart<'a> {
     /// Whether the local replica has yet to compare its timestamp (invariant V12).
     pub compares_locally: bool,
     /// This attempt, if it has claimed the request id.
-    pub attempt: Option<Box<Attempt>>,
+    pub attempt: Option<Box<ClaimedAttempt>>,
     /// First attempt of the write, if this is a retry.
     known: Option<Box<KnownWrite>>,
     siblings: Option<(SiblingWrite, Vec<PriorRow<'static>>)>,
@@ -114,7 +114,7 @@ impl Coordinator {
             self.check_floors(batch, request, &key).await?;
         }
 
-        let mut admission = Admission::Unclaimed;
+        let mut admission = ClaimOutcome::Unclaimed;
         if let Some(id) = request.request_id {
             let is_versioned = siblings.is_some() || request.needs_timestamp();
             let first_copy = if is_versioned { FirstCopy::BatchLog } else { FirstCopy::Anywhere };

@@ -24,10 +24,10 @@ const STRIPES: u64 = 4096;
 const IN_FLIGHT_MAX: usize = 32;
 
 /// The chains of all workers of a node.
-pub(crate) struct OfferChains(Box<[Mutex<Stripe>]>);
+pub(crate) struct OfferChains(Box<[Mutex<ChainStripe>]>);
 
 #[derive(Default)]
-struct Stripe {
+struct ChainStripe {
     epoch: u32,
     /// The chains by the hash of each of their rows. A collision only makes a write wait.
     chains: BTreeMap<u64, Arc<Chain>>,
@@ -106,7 +106,7 @@ impl Default for OfferChains {
 }
 
 impl OfferChains {
-    fn stripe(&self, token: Token) -> &Mutex<Stripe> {
+    fn stripe(&self, token: Token) -> &Mutex<ChainStripe> {
         &self.0[(token.0 % STRIPES) as usize]
     }
 
@@ -163,7 +163,7 @@ impl OfferChains {
     }
 }
 
-impl Stripe {
+impl ChainStripe {
     /// Frees the rows of a chain, unless it has already ended.
     fn end(&mut self, chain: &Chain, is_abandoned: bool) {
         if chain.ended.is_closed() {

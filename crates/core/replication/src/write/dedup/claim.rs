@@ -52,32 +52,32 @@ pub(crate) enum FirstCopy {
 }
 
 /// The next step that an attempt of a write may take.
-pub(crate) enum Admission {
+pub(crate) enum ClaimOutcome {
     /// It sends the version of an earlier attempt again.
     Duplicate(Box<KnownWrite>),
     /// It assigns a version, and stores that like a write without an id.
     Unclaimed,
     /// It assigns a version, and offers that.
-    Claimed(Box<Attempt>),
+    Claimed(Box<ClaimedAttempt>),
 }
 
-impl Admission {
-    fn of(known: Option<KnownWrite>) -> Admission {
-        known.map_or(Admission::Unclaimed, |known| Admission::Duplicate(Box::new(known)))
+impl ClaimOutcome {
+    fn of(known: Option<KnownWrite>) -> ClaimOutcome {
+        known.map_or(ClaimOutcome::Unclaimed, |known| ClaimOutcome::Duplicate(Box::new(known)))
     }
 
     /// Returns the earlier attempt, or the one that has the claim.
-    pub fn into_parts(self) -> (Option<Box<KnownWrite>>, Option<Box<Attempt>>) {
+    pub fn into_parts(self) -> (Option<Box<KnownWrite>>, Option<Box<ClaimedAttempt>>) {
         match self {
-            Admission::Duplicate(known) => (Some(known), None),
-            Admission::Unclaimed => (None, None),
-            Admission::Claimed(attempt) => (None, Some(attempt)),
+            ClaimOutcome::Duplicate(known) => (Some(known), None),
+            ClaimOutcome::Unclaimed => (None, None),
+            ClaimOutcome::Claimed(attempt) => (None, Some(attempt)),
         }
     }
 }
 
 /// An attempt that this node coordinates. If it is dropped before it is offered, it never takes effect.
-pub(crate) struct Attempt {
+pub(crate) struct ClaimedAttempt {
     requests: Arc<IdempotencyCache>,
     pub name: WriteName,
     pub claim: Claim,
@@ -85,7 +85,7 @@ pub(crate) struct Attempt {
     pub recipients: Vec<HostId>,
 }
 
-impl Attempt {
+impl ClaimedAttempt {
     /// Records that other nodes may store the version from now on. Returns `false` if the attempt was revoked first.
     pub fn begin_offer(&self) -> bool {
         self.requests.change(self.name, |state| {
@@ -101,7 +101,7 @@ impl Attempt {
     }
 }
 
-impl Drop for Attempt {
+impl Drop for ClaimedAttempt {
     fn drop(&mut self) {
         self.requests.change(self.name, |state| state.end_attempt(self.claim.attempt));
     }
@@ -141,15 +141,15 @@ impl Coordinator {
         &self,
         write: IdentifiedWrite<'_>,
         (until, deadline): (MonoTime, MonoTime),
-    ) -> Result<Admission, Box<ClusterError>> {
+    ) -> Result<ClaimOutcome, Box<ClusterError>> {
         let admission = if write.takes_claim() {
             self.claim(write, (until, deadline)).await?
         } else {
             let known =
                 self.look_up(write.target, write.lookup(WaitLimit::HedgeDelay), (until, deadline)).await?;
-            Admission::of(known)
+            ClaimOutcome::of(known)
         };
-        if let Admission::Duplicate(_) = admission {
+        if let ClaimOutcome::Duplicate(_) = admission {
             self.core.runtime.event("request_deduplicated", write.target.token.0, 0);
         }
         Ok(admission)
@@ -159,7 +159,7 @@ impl Coordinator {
         &self,
         write: IdentifiedWrite<'_>,
         (mut until, deadline): (MonoTime, MonoTime),
-    ) -> Result<Admission, Box<ClusterError>> {
+    ) -> Result<ClaimOutcome, Box<ClusterError>> {
         let (core, target) = (&self.core, write.target);
         let hedge_delay = target.hedge_delay(core, target.counted(), HedgedOperation::Write);
         let (mut pause, mut limit) =
@@ -175,7 +175,7 @@ impl Coordinator {
             let granted = responses.not_applied;
             if !responses.has_write() && responses.busy.is_none() && target.tally().possible_with(granted) {
                 attempt.recipients = recipients(target, &attempt.claim, granted);
-                return Ok(Admission::Claimed(Box::new(attempt)));
+                return Ok(ClaimOutcome::Claimed(Box::new(attempt)));
             }
             replaces.push(attempt.claim.attempt);
             drop(attempt);
@@ -193,7 +193,7 @@ impl Coordinator {
                 }
             }
             if responses.has_write() {
-                return Ok(Admission::of(responses.into_known(target)?));
+                return Ok(ClaimOutcome::of(responses.into_known(target)?));
             }
 
             held.retain(|claim| !replaces.contains(&claim.attempt));
@@ -214,14 +214,14 @@ impl Coordinator {
         }
     }
 
-    fn begin_attempt(&self, write: IdentifiedWrite<'_>) -> Attempt {
+    fn begin_attempt(&self, write: IdentifiedWrite<'_>) -> ClaimedAttempt {
         let counter = self.attempts.fetch_add(1, Ordering::Relaxed) + 1;
         let attempt = Dot { actor: self.core.node.actor, counter };
         let acceptors = if write.first_copy == FirstCopy::Acceptor { write.acceptors() } else { Vec::new() };
         let name = WriteName::new(write.id, write.target.table_id(), write.key);
         self.requests.change(name, |state| state.set_unoffered(attempt, true));
         let requests = Arc::clone(&self.requests);
-        Attempt { requests, name, claim: Claim { attempt, acceptors }, recipients: Vec::new() }
+        ClaimedAttempt { requests, name, claim: Claim { attempt, acceptors }, recipients: Vec::new() }
     }
 
     /// Asks the replicas to grant a claim. Fails like [`Coordinator::query_replicas`].

@@ -4,7 +4,7 @@
 //! coordinator therefore finds the write on those replicas, or keeps them from accepting it.
 
 use super::accept::Arrival;
-use super::claim::Attempt;
+use super::claim::ClaimedAttempt;
 use crate::coordinator::Coordinator;
 use crate::coordinator::offer_chains::{ChainPlace, Fate};
 use crate::quorum::calls::{CallResult, ReplicaError};
@@ -124,10 +124,11 @@ impl From<Box<ClusterError>> for Setback {
 }
 
 /// Offers the record of `fanout` until a replica has accepted it. The fanout then continues the calls that have begun.
-/// The attempt must have [begun its offer](Attempt::begin_offer). `place` is that of a write to a `siblings` table. If the future is dropped or times out, the offer ends in the background.
+/// The attempt must have [begun its offer](ClaimedAttempt::begin_offer). `place` is that of a write to a `siblings` table.
+/// If the future is dropped or times out, the offer ends in the background.
 pub(crate) async fn offer(
     fanout: &mut WriteFanout<'_>,
-    attempt: Attempt,
+    attempt: ClaimedAttempt,
     place: Option<ChainPlace>,
 ) -> Result<(), Setback> {
     let (coordinator, target, merge, deadline) = fanout.parts();
@@ -170,7 +171,7 @@ struct Offering {
     coordinator: Coordinator,
     target: Arc<RequestTarget>,
     offer: Arc<Offer>,
-    attempt: Attempt,
+    attempt: ClaimedAttempt,
     place: Option<ChainPlace>,
     deadline: MonoTime,
 }

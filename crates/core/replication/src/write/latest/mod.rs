@@ -2,7 +2,7 @@
 
 mod nested_ranges;
 
-use super::dedup::claim::{Admission, FirstCopy, IdentifiedWrite};
+use super::dedup::claim::{ClaimOutcome, FirstCopy, IdentifiedWrite};
 use super::dedup::offer::{Setback, offer};
 use super::replicate::WriteFanout;
 use super::replicate::kind::WriteKind;
@@ -66,7 +66,9 @@ impl Coordinator {
         let write = LatestWrite { request, key, time, deadline };
         match request.request_id {
             Some(id) => boxed(self.put_latest_once(write, target, id)).await,
-            None => self.send_latest(write, &target, Admission::Unclaimed).await.map_err(Setback::into_error),
+            None => {
+                self.send_latest(write, &target, ClaimOutcome::Unclaimed).await.map_err(Setback::into_error)
+            }
         }
     }
 
@@ -108,7 +110,7 @@ impl Coordinator {
         &self,
         LatestWrite { request, key, mut time, deadline }: LatestWrite<'_>,
         target: &Arc<RequestTarget>,
-        admission: Admission,
+        admission: ClaimOutcome,
     ) -> Result<PutOutcome, Setback> {
         let core = &self.core;
         let level = request.consistency;

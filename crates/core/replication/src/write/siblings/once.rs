@@ -5,7 +5,7 @@ use super::{CoordinateError, CoordinatedWrite};
 use crate::coordinator::offer_chains::{ChainPlace, ChainScope};
 use crate::quorum::errors::not_applied;
 use crate::quorum::stale_layout::LayoutRetry;
-use crate::write::dedup::claim::{Admission, Attempt, FirstCopy, IdentifiedWrite};
+use crate::write::dedup::claim::{ClaimOutcome, ClaimedAttempt, FirstCopy, IdentifiedWrite};
 use crate::write::dedup::offer::{Setback, offer};
 use crate::write::replicate::WriteFanout;
 use dunlin_peers::message::{ReplicaRejection, RequestId};
@@ -71,7 +71,7 @@ impl<'a> CoordinatedWrite<'a> {
         &self,
         id: RequestId,
         restarts: u32,
-    ) -> Result<(Observed<'static>, Option<Attempt>), CoordinateError> {
+    ) -> Result<(Observed<'static>, Option<ClaimedAttempt>), CoordinateError> {
         let CoordinatedWrite { coordinator, request, deadline, ref target, .. } = *self;
         let write = IdentifiedWrite {
             target,
@@ -92,14 +92,14 @@ impl<'a> CoordinatedWrite<'a> {
             Either::Right((rows, admission)) => (admission.await?, Either::Right(std::future::ready(rows))),
         };
         Ok(match admission {
-            Admission::Duplicate(known) => (Observed::Duplicate(known), None),
-            Admission::Unclaimed => (Observed::Rows(read.await?), None),
-            Admission::Claimed(attempt) => (Observed::Rows(read.await?), Some(*attempt)),
+            ClaimOutcome::Duplicate(known) => (Observed::Duplicate(known), None),
+            ClaimOutcome::Unclaimed => (Observed::Rows(read.await?), None),
+            ClaimOutcome::Claimed(attempt) => (Observed::Rows(read.await?), Some(*attempt)),
         })
     }
 
     /// Waits until the write may build on the earlier writes of its rows that no replica has accepted yet.
-    async fn join_chain(&self, attempt: &Attempt) -> Result<ChainPlace, CoordinateError> {
+    async fn join_chain(&self, attempt: &ClaimedAttempt) -> Result<ChainPlace, CoordinateError> {
         let CoordinatedWrite { coordinator, request, deadline, ref target, .. } = *self;
         let core = &coordinator.core;
         let scope = ChainScope {
