@@ -12,7 +12,7 @@ const CLIENTS: usize = 9;
 /// Number of counters. Several clients share each.
 const COUNTERS: usize = 2;
 /// Time after which a client gives up on a node. The node may still be working on the attempt.
-const PATIENCE: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 struct Response {
     status: u16,
@@ -24,7 +24,7 @@ struct Response {
 fn send(node: SocketAddr, request: &str, headers: &str, body: &str) -> Option<Response> {
     let (method, path) = request.split_once(' ').unwrap();
     let mut stream = TcpStream::connect(node).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(ATTEMPT_TIMEOUT)).unwrap();
     let length = body.len();
     let text =
         format!("{method} /v1/dunlin/{path} HTTP/1.0\r\n{headers}Content-Length: {length}\r\n\r\n{body}");

@@ -111,12 +111,12 @@ impl OfferChains {
     }
 
     /// Waits until a write may get its version. A chain that is in the way and has a failed write is abandoned after
-    /// `patience`. Cancel-safe.
+    /// `broken_wait`. Cancel-safe.
     pub async fn join(
         self: &Arc<Self>,
         mut scope: ChainScope,
         runtime: &dyn Runtime,
-        patience: Duration,
+        broken_wait: Duration,
     ) -> ChainPlace {
         let chain = loop {
             let other;
@@ -124,7 +124,7 @@ impl OfferChains {
                 Ok(chain) => break chain,
                 Err(blocked) => blocked,
             };
-            let has_ended = timeout(runtime, patience, other.ended.acquire()).await.is_some();
+            let has_ended = timeout(runtime, broken_wait, other.ended.acquire()).await.is_some();
             if !has_ended && other.state.lock().is_broken {
                 self.stripe(scope.at.token).lock().end(&other, true);
             }

@@ -86,7 +86,7 @@ impl SimClient {
         // Whether it may be repeated is known only afterwards.
         self.workload.placed(table).writes[id].repeats_max = ATTEMPTS_MAX - 1;
         let (overlaps, is_response_lost) = (self.rng.chance(0.3), self.rng.chance(0.3));
-        let patient = statement::with_longest_timeout(text);
+        let retry_text = statement::with_longest_timeout(text);
 
         let second = self.node().filter(|_| overlaps);
         let delay = self.rng.heavy_tail(0, 200 * MILLISECOND);
@@ -94,7 +94,7 @@ impl SimClient {
             let second = second?;
             self.cluster.world.sleep(delay).await;
             self.cluster.world.is_running(second.host, second.process).then_some(())?;
-            Some(self.send_attempt(second, level, &patient).await)
+            Some(self.send_attempt(second, level, &retry_text).await)
         };
         let (first, second) = join(self.send_attempt(running, level, text), overlapping).await;
         let mut attempts = Vec::from_iter([first].into_iter().chain(second));
@@ -116,7 +116,7 @@ impl SimClient {
                 .sleep(retry * 50 * MILLISECOND + self.rng.heavy_tail(0, 300 * MILLISECOND))
                 .await;
             let Some(running) = self.node() else { break };
-            let attempt = self.send_attempt(running, level, &patient).await;
+            let attempt = self.send_attempt(running, level, &retry_text).await;
             attempts.extend(Some(attempt).filter(|(_, outcome, _)| *outcome != WriteOutcome::NotApplied));
         }
 

@@ -10,7 +10,7 @@ const READ_BYTES: usize = 256 << 10;
 /// The first bytes of a gzip file.
 pub const GZIP_START: [u8; 3] = [0x1f, 0x8b, 0x08];
 
-/// Returns whether these are the first bytes of a gzip file. One of them may be damaged: no text has the other two.
+/// Returns whether these are the first bytes of a gzip file. One of them may be corrupt: no text has the other two.
 pub fn starts_like_gzip(bytes: &[u8]) -> bool {
     bytes.iter().zip(GZIP_START).filter(|(byte, expected)| *byte == expected).count() >= GZIP_START.len() - 1
 }

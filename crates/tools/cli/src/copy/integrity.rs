@@ -20,7 +20,7 @@ const START_BYTES: u64 = 1 << 10;
 /// An input that is either not compressed, or intact.
 pub type CheckedInput = Box<dyn AsyncRead + Unpin>;
 
-/// Returns the contents of a file, which may be a pipe or a device, once they are known not to be damaged gzip data.
+/// Returns the contents of a file, which may be a pipe or a device, once they are known not to be corrupt gzip data.
 ///
 /// # Errors
 ///

@@ -29,7 +29,7 @@ pub struct CounterTally {
     /// The line after the records that were read; `None` at the end of the input.
     pub next_line: Cell<Option<u64>>,
     /// The unfinished rows of which an attempt has failed with an unknown outcome.
-    doubted: RefCell<BTreeSet<u64>>,
+    undecided: RefCell<BTreeSet<u64>>,
     stop: SetOnce<()>,
 }
 
@@ -40,7 +40,7 @@ impl CounterTally {
             policy: point.policy.clone(),
             point: RefCell::new(point),
             next_line: Cell::new(Some(next_line)),
-            doubted: RefCell::default(),
+            undecided: RefCell::default(),
             stop: SetOnce::new(),
         }
     }
@@ -51,10 +51,10 @@ impl CounterTally {
     }
 
     /// Awaits `read`, which must be cancel-safe, or returns `None` once the load is stopped. It first waits until no row is
-    /// in doubt, because further rows would displace its id from the memory of the replicas.
+    /// undecided, because further rows would displace its id from the memory of the replicas.
     pub async fn unless_stopped<T>(&self, read: impl Future<Output = T>) -> Option<T> {
         let read = async {
-            while !self.doubted.borrow().is_empty() {
+            while !self.undecided.borrow().is_empty() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             read.await
@@ -94,7 +94,7 @@ impl CounterTally {
     /// Records that the last attempt of a row has failed. That says nothing about earlier ones.
     pub fn fail(&self, line: u64, may_have_counted: bool) {
         if may_have_counted {
-            self.doubted.borrow_mut().insert(line);
+            self.undecided.borrow_mut().insert(line);
             if !self.policy.may_repeat {
                 self.stop();
             }
@@ -111,7 +111,7 @@ impl CounterTally {
     /// Records that a row has counted, or is reported as rejected.
     pub fn finish(&self, line: u64) {
         self.point.borrow_mut().unfinished.remove(&line);
-        self.doubted.borrow_mut().remove(&line);
+        self.undecided.borrow_mut().remove(&line);
     }
 
     /// Returns whether every row of the input is finished.

@@ -1,4 +1,4 @@
-//! A damaged gzip file changes nothing, however it reaches a command.
+//! A corrupt gzip file changes nothing, however it reaches a command.
 
 use crate::key_value::run;
 use crate::scripted::{dunlin, dunlin_reading, outcome};
@@ -18,7 +18,7 @@ fn member(rows: Range<u32>) -> Vec<u8> {
 }
 
 #[test]
-fn a_damaged_file_is_refused_before_its_first_row() {
+fn a_corrupt_file_is_refused_before_its_first_row() {
     let node = ServerProcess::plain();
     let path = node.dir.path().join("rows.csv.gz");
     let (host, file) = (node.host.as_str(), path.to_str().unwrap());
@@ -33,7 +33,7 @@ fn a_damaged_file_is_refused_before_its_first_row() {
     };
 
     let cut = intact[..intact.len() - 3].to_vec();
-    for (damage, bytes) in [changed(0), changed(100), changed(intact.len() - 100), cut].iter().enumerate() {
+    for (case, bytes) in [changed(0), changed(100), changed(intact.len() - 100), cut].iter().enumerate() {
         std::fs::write(file, bytes).unwrap();
         for (way, output) in [
             ("file", copy(&format!("'{file}'"), &[])),
@@ -46,9 +46,9 @@ fn a_damaged_file_is_refused_before_its_first_row() {
             let (status, out, err) = outcome(&output);
             assert!(
                 status == 1 && out.is_empty() && err.contains("the gzip data is"),
-                "{damage}, {way}: {err}"
+                "{case}, {way}: {err}"
             );
-            assert_eq!(run(&node, "scan --limit 1").1, "", "{damage}, {way}");
+            assert_eq!(run(&node, "scan --limit 1").1, "", "{case}, {way}");
         }
     }
 

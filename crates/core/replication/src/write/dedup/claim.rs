@@ -36,7 +36,7 @@ pub(crate) struct IdentifiedWrite<'a> {
     pub id: RequestId,
     pub durability: Durability,
     pub first_copy: FirstCopy,
-    /// Number of attempts that this request has made before. Each makes it more patient with other attempts.
+    /// Number of attempts that this request has made before. Each makes it wait longer for other attempts.
     pub restarts: u32,
 }
 

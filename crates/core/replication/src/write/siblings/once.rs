@@ -108,9 +108,9 @@ impl<'a> CoordinatedWrite<'a> {
             acceptors: attempt.claim.acceptors.clone(),
             durability: request.durability,
         };
-        let patience =
+        let broken_wait =
             CLAIM_HEDGE_DELAYS * target.hedge_delay(core, target.counted(), HedgedOperation::Write);
-        let joined = coordinator.chains.join(scope, &*core.runtime, patience);
+        let joined = coordinator.chains.join(scope, &*core.runtime, broken_wait);
         timeout(&*core.runtime, core.remaining(deadline), joined).await.ok_or_else(|| {
             let message = "the write timed out while earlier writes of its key waited for other replicas";
             not_applied(ErrorCode::WriteTimeout, message, request.consistency).into()
